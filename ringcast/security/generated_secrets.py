@@ -11,6 +11,7 @@ import contextlib
 import hashlib
 import os
 import sys
+from dataclasses import dataclass
 from pathlib import Path
 
 from ringcast.errors import ConfigError
@@ -19,6 +20,7 @@ from .private import user_data, usual_data
 
 __all__ = [
     "DEFAULT_CLUSTER",
+    "Project",
     "existing_secrets",
     "has_project_secret",
     "is_generated",
@@ -68,6 +70,43 @@ def project_secret() -> Path:
     """Return the file of this project's secret; see `user_secret`."""
     digest = hashlib.sha256(os.fsencode(project_folder())).hexdigest()
     return user_data() / f"{_NAME}-{digest[:16]}"
+
+
+@dataclass(frozen=True, slots=True)
+class Project:
+    """Where a node belongs that names neither its cluster nor a secret.
+
+    Attributes:
+        folder: The project's folder.
+        secret: The file of the project's secret, which may not exist.
+        own_secret: The secret that the node has unless other nodes of the project are running: that, or the user's.
+    """
+
+    folder: Path
+    secret: Path
+    own_secret: Path
+
+    @classmethod
+    def current(cls, *, has_store: bool) -> Project:
+        """Return the project of this process."""
+        secret = project_secret()
+        return cls(project_folder(), secret, user_secret() if has_store else secret)
+
+    def identities(self) -> list[str]:
+        """Return texts that stay the same if the folder is renamed, and differ for a copy of it.
+
+        A deleted folder's inode is soon used again, so each text also has the time of one of the project's own files.
+        """
+        script = getattr(sys.modules.get("__main__"), "__file__", None)
+        files = [self.folder / "pyproject.toml", self.folder / ".git" / "config"]
+        if script is not None and (path := Path(script).resolve()).is_relative_to(self.folder):
+            files.append(path)
+        found: list[str] = []
+        for file in files:
+            with contextlib.suppress(OSError):
+                status = file.stat()
+                found.append(f"{self.folder.stat().st_ino} {status.st_dev} {status.st_ino} {status.st_mtime_ns}")
+        return found
 
 
 def _candidates(cluster: str) -> list[Path]:

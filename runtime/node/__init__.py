@@ -15,7 +15,7 @@ Options:
 * `options` combines arguments with the environment. `option_values`, `store_option`, `labels` and
   `config_variable` check single options. `misspelt_variables` and `start_checks` refuse what cannot be honoured.
 * `hosting`, `features` and `row_use` derive what the node hosts and announces, and whether its store decides who
-  serves. `renewal` derives the options of the next instance.
+  serves. `renewal` derives the options of the next instance, and `project_nodes` its generated secret.
 * `providers` opens the values of ``provide=``.
 
 Operators:

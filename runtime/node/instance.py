@@ -36,6 +36,7 @@ from ...discovery.member import Event, ViewChanged
 from ...discovery.partitions.serving_hosts import NOBODY, last_to_spare
 from ...discovery.transport.address import split_address
 from ..activation.placement.hosted_classes import hosting_features
+from ..durable.access.file_locks import Slot
 from ..reports.reports import Reports
 from ..reports.stalls import StallServer
 from ..stores.interfaces import Loss
@@ -50,7 +51,7 @@ from .pending_work import reporting_pending_work
 from .providers import Providers
 from .row_use import open_row
 from .signal_trap import catching_stop_signal
-from .start_checks import check_start, start_warnings
+from .start_checks import start_warnings
 from .stop_signals import on_stop_signal
 from .watchdog import Watchdog
 
@@ -120,6 +121,8 @@ class NodeInstance:
         self.has_ended = False
         self.has_membership = True
         self.on_lost: Callable[[], None] | None = None
+        self.project_slot: Slot | None = None
+        """See `join_project`. It is given up at the end."""
         self.log = get_logger("ringcast").bind(node=self.id)
 
         self._node = node
@@ -199,7 +202,6 @@ class NodeInstance:
                 certainty=NOT_SENT,
             )
 
-        check_start(self.options)
         self.state = "starting"
         self.loop = asyncio.get_running_loop()
         self._loop_changes.enter_context(real_time(self.loop))
@@ -420,6 +422,8 @@ class NodeInstance:
         if self.http is not None:
             await self.http.close()
         self._loop_changes.close()
+        if self.project_slot is not None:
+            self.project_slot.leave()
 
     # ---- what the application sees ---------------------------------------------------------------
 

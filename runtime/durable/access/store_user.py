@@ -73,7 +73,7 @@ class StoreUser:
         life: The boot id and lock file that show whether a sole user is alive; see `server_use`.
         members: The ids in the node's current view. They are not stored.
         is_exclusive: Whether the rows belong to shared objects, which only one cluster can use. It is not stored.
-        is_of_project: Whether the node has its project's secret, and so the default store. It is not stored.
+        is_of_project: Whether the node has its project's secret. It is not stored.
     """
 
     node: str
@@ -153,7 +153,7 @@ class StoreUser:
     def refusal(self, other: StoreUser) -> str:
         """Return why this node must not use the store of the other, and what to do."""
         where = f" (process {other.pid} on {other.host})" if other.pid else ""
-        if self.is_of_project and not self._shares_secret(other):
+        if self.is_of_project and not self.is_store_named and not self._shares_secret(other):
             return (
                 f"is the default store, and node {other.node}{where} of another project is using it. Give one of the "
                 'projects Node(cluster="NAME") or RINGCAST_CLUSTER=NAME, with which it gets a new, empty store. If the '

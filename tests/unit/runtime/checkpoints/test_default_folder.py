@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import shutil
 import stat
 from pathlib import Path
 from typing import Any
@@ -154,3 +155,39 @@ async def test_a_checkpoint_is_refused_only_if_no_member_can_write_it(working: i
         fill_disk(c, working)
         with pytest.raises(CallError, match=r"No space left.*data_dir="):
             await c.ref(Knob, 1).save(2)
+
+
+async def test_a_new_data_dir_begins_with_the_values_and_then_has_its_own(tmp_path: Path, root: Path) -> None:
+    await swap(22)
+    async with lone_node(data_dir=tmp_path / "node"):
+        pass
+    await swap("later, without the data_dir")
+    assert await swap(23, data_dir=tmp_path / "node") == 22
+
+
+async def test_the_value_outlasts_the_naming_of_a_store() -> None:
+    await swap(22)
+    assert await swap(23, store="memory:") == 22
+    assert await swap(24, store="memory:") == 23
+
+
+async def test_the_value_follows_a_moved_project_but_not_a_copy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop" / "pyproject.toml").touch()
+    monkeypatch.chdir(tmp_path / "shop")
+    await swap(22)
+    monkeypatch.chdir(shutil.copytree(tmp_path / "shop", tmp_path / "staging"))
+    assert await swap(1) is None
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.chdir((tmp_path / "shop").rename(tmp_path / "moved"))
+    assert await swap(23) == 22
+    assert await swap(24) == 23
+
+
+async def test_a_node_that_takes_its_projects_other_secret_keeps_its_folder() -> None:
+    await swap(22, store="memory:")
+    async with lone_node(discovery=None, hosts=[]):
+        assert await swap(23, discovery=None, store="memory:") == 22
+    assert await swap(24, store="memory:") == 23

@@ -109,6 +109,21 @@ async def test_nodes_that_name_their_cluster_or_store_meet_from_any_folder(enter
             await old.wait_for_members(2)
 
 
+@pytest.mark.parametrize("stores", [(None, "memory:"), ("memory:", None)])
+async def test_nodes_of_one_project_meet_although_only_one_names_a_store(
+    enter: Enter, stores: list[str | None]
+) -> None:
+    # Both are made before either starts, as when a worker and a service start at once.
+    first, second, later = (Node(store=store, hosts=[]) for store in (*stores, stores[1]))
+    own_secret = later._options.trust.secret_file
+    enter("staging")
+    async with first, second, Node(hosts=[]) as staging:
+        await first.wait_for_members(2)
+        assert staging._options.trust.secret_file == project_secret()
+    async with later:
+        assert later._options.trust.secret_file == own_secret
+
+
 async def test_a_setting_may_name_a_projects_secret_without_listen(enter: Enter) -> None:
     async with a_node() as first:
         secret = project_secret()
