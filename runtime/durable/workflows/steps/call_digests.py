@@ -5,20 +5,23 @@ one, which at worst blocks a run. So whatever might vary is left out, and so is 
 
 * A function counts by its name, without its module. All lambdas have the same name.
 * All arguments that cannot be stored count as equal. So do those of a type that is not known here, such as arrays.
-* Of a large argument, only the size and a sample count.
+* Of a large or deeply nested argument, only the size and a sample count.
 
 Digests are stored, so a change here lets the steps of waiting runs go unrecognised.
 """
 
 from __future__ import annotations
 
+import dataclasses
 import datetime
 import enum
+import marshal
 import zlib
 from collections import deque
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from decimal import Decimal
 from functools import lru_cache, partial
+from itertools import repeat
 from pathlib import PurePath
 from typing import Any, cast
 from uuid import UUID
@@ -28,34 +31,40 @@ from .....actors.ref import ActorRef
 from ....codec.registered import registered
 from .targets import StepTarget
 
-_VALUES_MAX = 8
-"""About how many of the values in one argument are looked at."""
+_BUDGET = 8
+"""What one argument may spend on looking inside containers. Each takes 1, and shares the rest among its values."""
+
+_VALUES_MAX = 32
+"""The most values of one container that are looked at."""
 
 _SHORT_TEXT = 128
 """The characters that count as one value."""
 
-_TEXT = frozenset({str})
-_NUMBERS = frozenset({int})
-_SORTED_MAX = 32
-"""A dict or a set with more entries counts by its size alone, because a sample must not depend on their order."""
+_MARSHAL_VERSION = 2
+"""The last format whose bytes depend only on the values, and not on which objects are shared or interned."""
 
+_UNKNOWN = ...
+_WHOLE = frozenset({int, bool, type(None)})
+_TEXT = frozenset({str})
+_SINGLE = _WHOLE | {str, float}
 _KNOWN_BY_TEXT = (ActorRef, UUID, Decimal, datetime.date, datetime.time, datetime.timedelta, PurePath, range, complex)
 
 
 def digest_of_call(target: StepTarget) -> int:
     """Return a number from 1 to 2**32 - 1 for what a step calls."""
-    text = _name_of(target)
-    call = target.call
-    if isinstance(call, partial):
-        arguments = call.args
-        if call.keywords:
-            arguments += tuple(call.keywords[name] for name in sorted(call.keywords))
-        for argument in arguments:
+    parts: list[Any] = [_name_of(target)]
+    call: Any = target.call
+    if isinstance(target.call, partial):
+        for argument in _as_positional(call) if call.keywords else call.args:
+            cls = argument.__class__
+            if cls in _WHOLE or (cls is str and len(argument) <= _SHORT_TEXT):
+                parts.append(argument)
+                continue
             try:
-                text += f" {_sample(argument, _VALUES_MAX)!a}"
+                parts.append(_sampler_for(cls)(argument, _BUDGET))
             except Exception:  # Some part of it has an unknown type, or cannot be read.
-                text += " ?"
-    return zlib.crc32(text.encode("utf-8", "surrogatepass")) or 1
+                parts.append(_UNKNOWN)
+    return zlib.crc32(marshal.dumps(parts, _MARSHAL_VERSION)) or 1
 
 
 def _name_of(target: StepTarget) -> str:
@@ -64,28 +73,35 @@ def _name_of(target: StepTarget) -> str:
         return f"{target.ref!r}.{target.handler.name}"
     if isinstance(function, JobTarget):
         return str(cast("Any", function).name)
-    # The actor's class may be renamed, and so may the function around a nested one.
+    # The actor's class may be renamed.
     name = getattr(function, "__name__" if target.is_own_method else "__qualname__", None)
-    return (name if isinstance(name, str) else type(function).__qualname__).rpartition("<locals>.")[2]
+    if not isinstance(name, str):
+        name = type(function).__qualname__
+    if "<" not in name:
+        return name
+    # So may the function around a nested one. A lambda's name also has its comprehension, in some versions of Python.
+    return "<lambda>" if name.endswith("<lambda>") else name.rpartition("<locals>.")[2]
 
 
-def _sample(value: Any, budget: int) -> object:
-    """Return plain data for a value, from about `budget` of the values in it. Raise `TypeError` for an unknown type."""
-    cls = value.__class__
-    if cls is int or (cls is str and len(value) <= _SHORT_TEXT) or value is None or cls is bool:
-        return value
-    return _sampler_for(cls)(value, budget)
+def _as_positional(call: partial[Any]) -> list[Any]:
+    """Return the arguments of a call in the order of the parameters, however each of them is passed."""
+    code = getattr(call.func, "__code__", None)
+    parameters: tuple[str, ...] = () if code is None else code.co_varnames[: code.co_argcount]
+    keywords = call.keywords
+    names = [name for name in parameters if name in keywords]
+    names += sorted(keywords.keys() - parameters)
+    return [*call.args, *map(keywords.__getitem__, names)]
 
 
-def _samples(values: Sequence[Any], budget: int) -> list[object]:
-    if _NUMBERS.issuperset(map(type, values)):
-        return list(values)
-    share = (budget - 1) // len(values)
-    # This repeats the usual cases of `_sample`, to save most of its calls.
-    return [
-        one if one.__class__ is int or (one.__class__ is str and len(one) <= _SHORT_TEXT) else _sample(one, share)
-        for one in values
-    ]
+def _samples(values: Iterable[Any], budget: int) -> list[object]:
+    """Return plain data for each value, which has `budget` for itself. Raise `TypeError` for an unknown type."""
+    # Before Python 3.12, a comprehension would cost one more call.
+    samples: list[object] = []
+    for value in values:
+        cls = value.__class__
+        is_whole = len(value) <= _SHORT_TEXT if cls is str else cls in _WHOLE
+        samples.append(value if is_whole else _sampler_for(cls)(value, budget))
+    return samples
 
 
 def _sample_of_text(text: Any, budget: int) -> object:
@@ -96,55 +112,69 @@ def _sample_of_text(text: Any, budget: int) -> object:
 
 
 def _sample_of_float(number: float, budget: int) -> object:
-    return int(number) if number.is_integer() else number
+    return int(number) if number.is_integer() else float(number)
 
 
 def _sample_of_items(items: Sequence[Any], budget: int) -> object:
     size = len(items)
-    if budget < 1:
-        return [size]
-    if size <= budget:
-        return size, _samples(items, budget)
-    first = items[0]
+    if budget < 1 or not size:
+        return size, None
+    has_single_values = items[0].__class__ in _SINGLE
+    if size <= (_VALUES_MAX if has_single_values else budget):
+        return size, _samples(items, (budget - 1) // size)
     # A long sequence is alike throughout. A second item is worth its time only if it is a single value.
-    return size, _sample(first, budget // 2), _sample(items[-1], 0) if isinstance(first, int | float | str) else None
+    return size, _samples((items[0], items[-1]) if has_single_values else (items[0],), budget // 2)
 
 
 def _sample_of_entries(entries: dict[Any, Any], budget: int) -> object:
     size = len(entries)
-    if not 0 < size <= _SORTED_MAX or budget < 1:
+    if budget < 1 or not 0 < size <= _VALUES_MAX:  # A sample must not depend on their order, and sorting takes time.
         return [size]
-    keys = _sorted(entries)[:budget]
-    return size, _sample(keys[0], 0), _samples(list(map(entries.__getitem__, keys)), budget)
+    if _TEXT.issuperset(map(type, entries)):
+        keys = key_samples = sorted(entries)
+    else:
+        keys = _sorted(entries)
+        key_samples = _samples(keys, 0)
+    return key_samples, _samples(map(entries.__getitem__, keys), (budget - 1) // size)
 
 
 def _sample_of_set(items: Collection[Any], budget: int) -> object:
-    return _sample_of_items(_sorted(items), budget) if len(items) <= _SORTED_MAX else [len(items)]
+    return _sample_of_items(_sorted(items), budget) if len(items) <= _VALUES_MAX else [len(items)]
 
 
-def _sample_of_record(fields: tuple[str, ...], record: object, budget: int) -> object:
+def _sample_of_record(names: list[str], record: object, budget: int) -> object:
+    if budget < 1 or not names:
+        return []
+    return _samples(map(getattr, repeat(record), names), (budget - 1) // len(names))
+
+
+def _sample_of_model(names: list[str], model: object, budget: int) -> object:
+    if budget < 1 or not names:
+        return []
     # Reading a deprecated field of a pydantic model as an attribute would warn.
-    stored: dict[str, object] = getattr(record, "__dict__", {})
-    names = fields[: max(budget, 0)]
-    return _samples([stored[name] if name in stored else getattr(record, name, None) for name in names], budget)
+    return _samples(map(model.__dict__.get, names), (budget - 1) // len(names))
 
 
 def _sorted(keys: Collection[Any]) -> list[Any]:
     if _TEXT.issuperset(map(type, keys)):
         return sorted(keys)
-    return sorted(keys, key=lambda key: ascii(_sample(key, _VALUES_MAX)))
+    return sorted(keys, key=lambda key: ascii(_samples((key,), _BUDGET)))
 
 
 @lru_cache(256)
 def _sampler_for(cls: type[Any]) -> Callable[[Any, int], object]:
     """Return the function that samples the instances of a class, or raise `TypeError`."""
     if issubclass(cls, enum.Enum):
-        return lambda member, budget: _sample(member.value, budget)
+        return lambda member, budget: _samples((member.value,), budget)[0]
     if (registration := registered(cls)) is not None:
-        return lambda value, budget: _sample(registration.dump(value), budget)
-    for attribute in ("__dataclass_fields__", "__pydantic_fields__", "__struct_fields__"):
-        if hasattr(cls, attribute):
-            return partial(_sample_of_record, tuple(getattr(cls, attribute)))
+        return lambda value, budget: _samples((registration.dump(value),), budget)[0]
+    # A deployment may reorder the fields of a record.
+    if hasattr(cls, "__struct_fields__"):
+        return partial(_sample_of_record, sorted(cls.__struct_fields__[:_VALUES_MAX]))
+    if hasattr(cls, "__dataclass_fields__"):
+        return partial(_sample_of_record, sorted(field.name for field in dataclasses.fields(cls)[:_VALUES_MAX]))
+    if hasattr(cls, "__pydantic_fields__"):
+        return partial(_sample_of_model, sorted(list(cls.__pydantic_fields__)[:_VALUES_MAX]))
     for bases, sampler in _SAMPLERS:
         if issubclass(cls, bases):
             return sampler

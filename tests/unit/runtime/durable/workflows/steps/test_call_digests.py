@@ -6,13 +6,14 @@ import datetime
 import enum
 import threading
 from collections import OrderedDict, deque
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 from functools import partial
 from typing import Any
 from unittest.mock import Mock
 from uuid import UUID
 
+import pydantic
 import pytest
 
 from ringcast import register
@@ -83,5 +84,42 @@ def test_a_function_counts_by_its_name() -> None:
     assert digest(print, 1) != digest(repr, 1)
 
 
+def test_all_lambdas_are_one_function() -> None:
+    lambdas = [lambda: 1, *[lambda: 2 for _ in "a"], *(lambda: 3 for _ in "a")]
+    assert len(set(map(digest, lambdas))) == 1
+
+
+def test_an_argument_may_be_passed_by_its_name() -> None:
+    def pay(user: str, cents: int) -> None: ...
+
+    assert digest(pay, "ann", 950) == digest(pay, user="ann", cents=950) == digest(pay, "ann", cents=950)
+    assert digest(pay, 1, 2) != digest(pay, user=2, cents=1)
+
+
+def test_the_order_of_a_records_fields_does_not_count() -> None:
+    reordered = make_dataclass("Order", ["lines", "id"])
+    assert digest(print, reordered("tea", 1)) == digest(print, Order(1, "tea"))
+
+
+@pytest.mark.parametrize("kind", ["list", "dict", "keys", "record", "model"])
+def test_each_value_of_a_short_container_counts(kind: str) -> None:
+    names = [f"field_{number}" for number in range(20)]
+    fields: dict[str, Any] = dict.fromkeys(names, (int, 0))
+    record = make_dataclass("Wide", names)
+    model = pydantic.create_model("Wide", **fields)
+    arguments: list[object] = []
+    for changed in names:
+        values: dict[str, Any] = {name: int(name == changed) for name in names}
+        forms: dict[str, object] = {
+            "list": list(values.values()),
+            "dict": values,
+            "keys": {f"{name} {value}": 0 for name, value in values.items()},
+            "record": record(**values),
+            "model": model(**values),
+        }
+        arguments.append(forms[kind])
+    assert len({digest(print, argument) for argument in arguments}) == len(names)
+
+
 def test_the_digest_is_stored_data() -> None:
-    assert digest(print, "a", [1, 2.5], {"b": Order(1)}, "x" * 5000) == 4054886312
+    assert digest(print, "a", [1, 2.5], {"b": Order(1)}, "x" * 5000) == 2432127328
