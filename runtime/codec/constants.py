@@ -10,7 +10,6 @@ import enum
 import operator
 import zoneinfo
 from collections.abc import Callable, Hashable
-from functools import partial
 from typing import Any
 
 from .extensions import Code
@@ -77,6 +76,6 @@ def remember(table: dict[bytes, Callable[[], object]], payload: bytes, value: An
         if len(table) >= REMEMBERED_MAX:
             table.clear()
         if value.__class__ is StoredOrderSet:
-            table[payload] = partial(StoredOrderSet, list(value))
+            table[payload] = value.copier()
         else:
             table[payload] = value.copy().copy if value.__class__ is set else lambda: value

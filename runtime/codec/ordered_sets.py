@@ -2,11 +2,14 @@
 
 A plain set iterates by the hashes of its items, and those of strings differ in each process. A workflow that loops over
 a recorded set must meet its items in the same order in each replay. These sets are packed and pickled as plain ones.
+
+Numbers and UUIDs have the same hashes in each process. A waiting run may have relied on the order that follows from
+those, so a set that has only such items keeps it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from copy import deepcopy
 from decimal import Decimal
 from typing import Any, Self, cast
@@ -26,9 +29,9 @@ def stored_frozenset(items: list[Any]) -> frozenset[Any]:
     return frozenset(items) if _has_one_order(items) else StoredOrderFrozenSet(items)
 
 
-def _has_one_order(items: list[Any]) -> bool:
-    """Return whether a plain set will do. A waiting run may have relied on its order, which must then not change."""
-    return len(items) < 2 or all(map(_has_stable_hash, items))
+def _has_one_order(items: Collection[Any]) -> bool:
+    """Return whether a plain set will do. An empty one will not, because it may get items of any kind."""
+    return bool(items) and all(map(_has_stable_hash, items))
 
 
 def _has_stable_hash(item: Any) -> bool:
@@ -42,10 +45,23 @@ def _keeping_order(name: str) -> Callable[..., Any]:
     def operation(self: Any, *others: Iterable[Any]) -> Any:
         operands = [list(other) if isinstance(other, Iterator) else other for other in others]
         result = getattr(self._plain, name)(self, *operands)
-        if result is NotImplemented:
+        if result is NotImplemented or _has_one_order(result):
             return result
         order = [*self, *(item for other in operands for item in other)] if result.difference(self) else list(self)
         return self.__class__([item for item in dict.fromkeys(order) if item in result])
+
+    return operation
+
+
+def _adding_at_end(name: str) -> Callable[..., Any]:
+    """Return the operation of this name, which changes a set in place, with the new items in their operands' order."""
+
+    def operation(self: Any, *others: Iterable[Any]) -> Any:
+        operands = [list(other) if isinstance(other, Iterator) else other for other in others]
+        added = [item for other in operands for item in other if item not in self]
+        result = getattr(set, name)(self, *operands)
+        self._order += added
+        return result
 
     return operation
 
@@ -69,9 +85,14 @@ class _StoredOrder:
     __or__: Any = _keeping_order("__or__")
     __sub__: Any = _keeping_order("__sub__")
     __xor__: Any = _keeping_order("__xor__")
+    __rand__: Any = _keeping_order("__rand__")
+    __ror__: Any = _keeping_order("__ror__")
+    __rxor__: Any = _keeping_order("__rxor__")
 
     def __iter__(self) -> Iterator[Any]:
         this: Any = self
+        if all(map(_has_stable_hash, self._plain.__iter__(this))):
+            return cast("Iterator[Any]", self._plain.__iter__(this))
         ordered = [item for item in dict.fromkeys(self._order) if item in this]
         if len(ordered) < len(this):  # Items were added by an operation that does not say in which order.
             ordered += self._plain.difference(this, ordered)
@@ -107,25 +128,36 @@ class StoredOrderSet(_StoredOrder, set[Any]):
             super().add(item)
             self._order.append(item)
 
-    def update(self, *others: Iterable[Any]) -> None:
-        """Add items at the end."""
-        for other in others:
-            for item in other:
-                self.add(item)
-
-    def __ior__(self, other: Any) -> Self:  # type: ignore[misc]  # `__or__` is made by a function
-        """Add items at the end."""
-        self.update(other)
-        return self
+    update: Any = _adding_at_end("update")
+    symmetric_difference_update: Any = _adding_at_end("symmetric_difference_update")
+    __ior__: Any = _adding_at_end("__ior__")
+    __ixor__: Any = _adding_at_end("__ixor__")
 
     def pop(self) -> Any:
         """Remove and return the last item."""
         while self._order:
             item = self._order.pop()
+            if _has_stable_hash(item) and all(map(_has_stable_hash, super().__iter__())):
+                break
             if item in self:
                 self.remove(item)
                 return item
         return super().pop()
+
+    def copier(self) -> Callable[[], StoredOrderSet]:
+        """Return a function that makes copies of this set as it is now, in half the time of the constructor."""
+        order = list(self)
+        items = set(order)
+        new: Any = set.__new__
+        fill: Any = set.update
+
+        def copy() -> StoredOrderSet:
+            made: StoredOrderSet = new(StoredOrderSet)
+            fill(made, items)
+            made._order = order.copy()
+            return made
+
+        return copy
 
 
 class StoredOrderFrozenSet(_StoredOrder, frozenset[Any]):

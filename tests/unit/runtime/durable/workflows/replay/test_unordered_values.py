@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
@@ -49,6 +49,42 @@ async def test_a_set_iterates_in_its_stored_order(make: Any, is_argument: bool) 
         result = await c.ref(Trip, 1).lenient()
     assert (acts, result) == (NAMES, set(NAMES))
     assert type(result) in (set, frozenset)
+
+
+class Undelivered(Exception):
+    pass
+
+
+@simulated()
+async def test_a_set_in_a_steps_exception_iterates_in_its_stored_order() -> None:
+    def send() -> None:
+        raise Undelivered(stored_set(NAMES))
+
+    async def script(trip: Trip) -> None:
+        try:
+            await trip.context.step("send", send)
+        except Undelivered as error:
+            for number, name in enumerate(error.args[0]):
+                await trip.context.step(f"again {number}", acts.append, name)
+
+    use(script)
+    async with cluster(1, hosts=[MODULE], replay=True) as c:
+        await c.ref(Trip, 1).lenient()
+    assert acts == NAMES
+
+
+@simulated()
+async def test_equal_recorded_sets_are_apart_and_leave_the_run_as_plain_ones() -> None:
+    async def script(trip: Trip) -> object:
+        first, second, third = await trip.context.step("read", lambda: [stored_set(NAMES)] * 3)
+        second.add("new")
+        assert list(first) == list(third) == list(second)[:-1] == NAMES
+        await trip.context.step("keep", trip.note, cast("Any", third))
+        return await trip.context.step("type", lambda: type(trip.state[0]).__name__)
+
+    use(script)
+    async with cluster(1, hosts=[MODULE]) as c:
+        assert await c.ref(Trip, 1).lenient() == "set"
 
 
 @pytest.mark.parametrize("row", ["live", "ended", "of 0.5"])
