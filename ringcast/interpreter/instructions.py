@@ -165,6 +165,9 @@ def _essential_instructions(function: Callable[..., object]) -> list[tuple[str, 
 _PARTS_OF_AWAIT = frozenset({"LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME"})
 """The instructions that follow the one with which an ``await`` begins."""
 
+_ENTERING = frozenset({("BEFORE_ASYNC_WITH", None), ("GET_AWAITABLE", 1), ("GET_AITER", None), ("GET_ANEXT", None)})
+"""The instructions that enter an ``async with`` or ``async for``. Several may share a place in the source."""
+
 
 @functools.lru_cache(1024)
 def is_in_finally(code: CodeType, offset: int) -> bool:
@@ -176,7 +179,8 @@ def is_in_finally(code: CodeType, offset: int) -> bool:
     """
     bytecode = dis.Bytecode(code)
     instructions = list(bytecode)
-    own = next(one for one in reversed(instructions) if one.offset <= offset and one.opname not in _PARTS_OF_AWAIT)
+    passed = (one for one in reversed(instructions) if one.offset <= offset)
+    own = next(one for one in passed if one.opname not in _PARTS_OF_AWAIT and (one.opname, one.arg) not in _ENTERING)
     entries = cast("Any", bytecode).exception_entries
     depths = {
         next((entry.depth for entry in entries if entry.start <= one.offset < entry.end), 0)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import AsyncGenerator
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from ringcast.interpreter.frames import call_path
 from ringcast.interpreter.instructions import (
     attributes_assigned_by,
     attributes_read_by,
@@ -14,6 +17,7 @@ from ringcast.interpreter.instructions import (
     first_use_of_attribute,
     has_implementation,
     imports_in,
+    is_in_finally,
 )
 
 
@@ -95,3 +99,58 @@ def test_a_declaration_has_no_implementation() -> None:
 
     functions: list[object] = [described, passing, raising, constant, print]
     assert [has_implementation(function) for function in functions] == [False, False, False, True, True]
+
+
+class Probe:
+    """Notes for each of its awaits whether it counts as cleaning up."""
+
+    def __init__(self) -> None:
+        self.answers: list[tuple[bool, bool]] = []
+
+    async def expect(self, expected: bool) -> bool:
+        self.answers.append((expected, any(is_in_finally(*place) for place in call_path())))
+        return len(self.answers) % 3 != 0
+
+    @contextlib.asynccontextmanager
+    async def block(self, expected: bool) -> AsyncGenerator[None]:
+        await self.expect(expected)
+        yield
+        await self.expect(True)
+
+    async def items(self, expected: bool) -> AsyncGenerator[bool]:
+        yield await self.expect(expected)
+
+
+STATEMENTS = [
+    "await probe.expect(expected)",
+    "while await probe.expect(expected): pass",
+    "async with probe.block(expected): await probe.expect(expected)",
+    "async with probe.block(expected), probe.block(expected) as _: await probe.expect(expected)",
+    "with contextlib.suppress(KeyError), contextlib.nullcontext(await probe.expect(expected)): pass",
+    "async for _ in probe.items(expected): await probe.expect(expected)",
+    "[await probe.expect(expected) for _ in 'ab']",
+    "[one async for _ in probe.items(expected) async for one in probe.items(expected)]",
+    "return await probe.expect(expected) if expected else await probe.expect(expected)",
+]
+PLACES = {
+    "{}": False,
+    "try:\n  {}\n finally:\n  str()": False,
+    "try:\n  str()\n except KeyError:\n  pass\n else:\n  {}": False,
+    "try:\n  str()\n finally:\n  str()\n {}": False,
+    "try:\n  str()\n finally:\n  {}": True,
+    "for _ in 'ab':\n  try:\n   continue\n  finally:\n   {}": True,
+    "with contextlib.nullcontext():\n  try:\n   return str()\n  finally:\n   {}": True,
+    "try:\n  str()\n finally:\n  try:\n   {}\n  except KeyError:\n   pass": True,
+}
+
+
+@pytest.mark.filterwarnings("ignore:'return' in a 'finally' block")
+@pytest.mark.parametrize("statement", STATEMENTS)
+def test_a_finally_is_recognised_without_an_exception(statement: str) -> None:
+    for place, expected in PLACES.items():
+        names: dict[str, Any] = {"contextlib": contextlib}
+        exec(f"async def handler(probe, expected):\n {place.format(statement)}", names)
+        probe = Probe()
+        with pytest.raises(StopIteration):
+            names["handler"](probe, expected).send(None)
+        assert {wanted == found for wanted, found in probe.answers} == {True}, place

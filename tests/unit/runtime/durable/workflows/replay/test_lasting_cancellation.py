@@ -65,12 +65,23 @@ async def test_a_loop_that_catches_every_exception_stops_acting_and_its_finally_
     assert await cancelled(script) == ("done", ["mail 0", "close", "report"])
 
 
+def test_a_cancellation_lasts_if_the_event_loop_was_started_in_an_except() -> None:
+    @simulated()
+    async def main() -> None:
+        assert await cancelled(mailing) == ("done", ["mail 0"])
+
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        main()
+
+
 @simulated()
 async def test_a_context_manager_cleans_up_but_none_is_entered() -> None:
     async def script(trip: Trip) -> None:
         async with reserved(trip, "a"):
             await mailing(trip)
-        async with reserved(trip, "b"):
+        async with reserved(trip, "b"), reserved(trip, "c"):
             await trip._do("next")
 
     assert await cancelled(script) == ("cancelled", ["reserve a", "mail 0", "release a"])
