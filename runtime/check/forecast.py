@@ -9,6 +9,8 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, field
 
+from ringcast.interpreter.frames import exception_of_task
+
 from ..durable.workflows.history.records import StepRecord
 from ..durable.workflows.replay import mismatches
 from ..durable.workflows.replay.execution import Execution
@@ -28,17 +30,24 @@ class ForecastFindings:
     Attributes:
         found: The steps that the code has reached or named.
         reasons: Why the run would be blocked if it never reached a record, by the name of that record.
+        doubts: The records whose calls may still come, behind a place where the code has choked on a placeholder.
         is_complete: Whether no further forecast is needed.
     """
 
     found: set[str]
     reasons: dict[str, str] = field(default_factory=dict[str, str])
+    doubts: list[str] = field(default_factory=list[str])
     is_complete: bool = False
 
     @property
     def reason(self) -> str | None:
         """Why the run would be blocked, if it would."""
         return next((reason for name, reason in self.reasons.items() if name not in self.found), None)
+
+    @property
+    def doubt(self) -> str | None:
+        """A skipped step of which the forecasts cannot tell whether a later one repeats it."""
+        return next((name for name in self.doubts if name not in self.found), None)
 
 
 class Forecast(ReplacementGuard):
@@ -81,6 +90,9 @@ class Forecast(ReplacementGuard):
                 findings.reasons.setdefault(record.name, reason)
         findings.found.update(name for name, record in self._records.items() if self._is_found(record))
         state = self._run.look_ahead
+        # This runs as the handler ends. Most uses of a result raise if it is None, so that says nothing.
+        if state.guess is not None and isinstance(exception_of_task(), TypeError | ValueError):
+            findings.doubts += [record.name for record in self._unreached_records() if record.call]
         is_all_found = all(record.name in findings.found for record in self._unreached_records())
         findings.is_complete = is_all_found or state.guess is None
         state.guess = False if state.guess else None
