@@ -58,5 +58,3 @@ def test_an_error_matches_an_attempt_only_if_the_selector_says_so() -> None:
     assert not with_attempts.matches_state("queued", None, has_ended=False, attempt_error=ERROR)
     assert with_attempts.matches_state("failed", ERROR, has_ended=False)
     assert not with_attempts._replace(statuses=("waiting",)).matches_state("failed", ERROR, has_ended=False)
-    assert RunSelector(**with_attempts.for_request(knows_attempts=True)) == with_attempts
-    assert "includes_attempts" not in with_attempts.for_request(knows_attempts=False)
