@@ -38,6 +38,9 @@ CLIENT_KEYS_MAX = 100_000
 LIST_EVERY = 3600.0
 """Seconds after which the keys are listed again."""
 
+_CLOCK_EVERY = 64
+"""The replies between two looks at the wall clock, which is slow to read."""
+
 _FILTER_BITS = 22
 _FILTER_MASK = (1 << _FILTER_BITS) - 1
 _LISTED_MAX = 1_000_000
@@ -66,7 +69,8 @@ class RecentReplies:
         if self._keys is not None:
             self._keys.add([reply.key for reply in replies])
         self._stored += len(replies)
-        self._list_if_due(cell)
+        if self._keys is None or self._stored % _CLOCK_EVERY < len(replies):
+            self._list_if_due(cell)
 
     def rules_out(self, key: str) -> bool:
         """Return whether the row certainly has no reply under a key."""
