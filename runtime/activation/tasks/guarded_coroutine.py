@@ -37,8 +37,8 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
 
     __slots__ = ("_cell", "_coro", "_durable", "_keeps_failed_task")
 
-    def __init__(self, coro: Any, cell: Cell, *, is_writing: bool, keeps_failed_task: bool = False) -> None:
-        """Wrap code of the actor in `cell`. `is_writing` says whether that code may change the actor's state.
+    def __init__(self, coro: Any, cell: Cell, *, keeps_failed_task: bool = False) -> None:
+        """Wrap code of the actor in `cell`.
 
         A failed task that nothing else holds is freed, and so reported by asyncio. With `keeps_failed_task` it is held
         until it can be logged here, with the actor's name.
@@ -47,7 +47,7 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
         self._coro = coro
         self._cell = cell
         # The cell, if it must hear of each step.
-        self._durable = cell if cell.actor_class.is_durable and is_writing else None
+        self._durable = cell if cell.actor_class.is_durable else None
 
     def send(self, value: Any = None, /) -> Any:
         """Run one step of the coroutine."""

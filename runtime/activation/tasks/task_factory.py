@@ -21,6 +21,7 @@ from ringcast.interpreter.sentry_tasks import INERT_LOOP, is_sentrys, wrapped_by
 
 from ....actors.turn import BetweenSteps, current_turn, running_turn
 from .guarded_coroutine import GuardedCoroutine
+from .timer_callbacks import TimerShadows
 
 if TYPE_CHECKING:
     from ..cell import Cell
@@ -49,11 +50,22 @@ class SharedTaskFactory:
         self._create_task = _tracking_factory(self._inner)
         vars(self._create_task)["ringcast"] = self  # by this attribute a node finds the installation
         loop.set_task_factory(self._create_task)
+        self._timer_shadows: TimerShadows | None = None
+
+    def watch_timers(self) -> None:
+        """Also have durable actors hear of their timers' callbacks, until the last user releases this."""
+        if self._timer_shadows is None:
+            self._timer_shadows = TimerShadows(self._loop)
 
     def release(self) -> None:
         """Put the wrapped factory back after the last user, unless the application has set another one meanwhile."""
         self.users -= 1
-        if not self.users and self._loop.get_task_factory() is self._create_task:
+        if self.users:
+            return
+        if self._timer_shadows is not None:
+            self._timer_shadows.remove()
+            self._timer_shadows = None
+        if self._loop.get_task_factory() is self._create_task:
             self._loop.set_task_factory(self._inner)
 
 
@@ -103,7 +115,7 @@ def _tracking_factory(inner: Any) -> Callable[..., Any]:
                 turn_queue = turn.cell.host.turn_queue
                 if turn_queue.is_timing:  # the node may be overloaded, and measures what its turns cost
                     coro = turn_queue.costs.time_part(turn.cell, turn.envelope, turn.number, coro)
-                coro = GuardedCoroutine(coro, turn.cell, is_writing=not turn.envelope.message.options.read_only)
+                coro = GuardedCoroutine(coro, turn.cell)
             task = asyncio.Task(coro, loop=loop, **options) if inner is None else inner(loop, coro, **options)
         if turn is not None:
             track(turn.cell, task)
@@ -133,7 +145,7 @@ def _create_workflow_task(
         return task
 
     workflow_task = turn.steps.add_task(coro)
-    guarded = GuardedCoroutine(workflow_task, turn.cell, is_writing=True, keeps_failed_task=True)
+    guarded = GuardedCoroutine(workflow_task, turn.cell, keeps_failed_task=True)
     if inner is None or inner is _EAGER_FACTORY:
         if inner is _EAGER_FACTORY:
             options["eager_start"] = options.get("eager_start") is not False

@@ -1,8 +1,8 @@
 """Keeps the rollback of a turn from undoing what another task has changed in the state meanwhile.
 
-A *step* is the code of a task between two suspensions. If one runs while the actor has an open transaction that it does
-not belong to, the state is encoded before and after it. Its change is then also applied to the state to which that
-transaction would roll back (`merging`).
+A *step* is the code of a task between two suspensions, or the callback of a timer. If one runs while the actor has an
+open transaction that it does not belong to, the state is encoded before and after it. Its change is then also applied
+to the state to which that transaction would roll back (`merging`).
 
 A change to a part that the turn has changed too rests on something that may never be saved. It is undone at once, and
 the task gets a `RuntimeError`. That is spared a turn whose write is under way, which fails only if the store does.
@@ -53,8 +53,8 @@ class WatchedStep:
         except MergeConflict as conflict:
             self._undo(before)
             return RuntimeError(
-                f"a task of {cell.name} changed self.state{conflict.path} outside a turn, while the running turn "
-                f"{transaction.method} has an unsaved change there. The task's change is undone: {USE_A_TURN}"
+                f"a task or timer of {cell.name} changed self.state{conflict.path} outside a turn, while the running "
+                f"turn {transaction.method} has an unsaved change there. Its change is undone: {USE_A_TURN}"
             )
         cell.state.record_task_step()
         return None

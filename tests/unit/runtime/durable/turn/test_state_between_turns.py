@@ -203,7 +203,7 @@ async def test_a_change_between_turns_is_saved(how: str) -> None:
         assert await cluster.ref(Writer, 0).history() == ["question", "answer"]
 
 
-@pytest.mark.parametrize("how", ["task", "cancelled task"])
+@pytest.mark.parametrize("how", ["task", "cancelled task", "callback"])
 @testing.simulated
 async def test_an_actor_with_a_task_goes_idle_and_saves_its_last_change(how: str) -> None:
     async with testing.cluster(1) as cluster:
@@ -213,16 +213,12 @@ async def test_an_actor_with_a_task_goes_idle_and_saves_its_last_change(how: str
         assert await cluster.ref(Writer, 0).history() == ["question", "answer"]
 
 
-@pytest.mark.parametrize(
-    ("how", "report"),
-    [("callback", "its activation has ended"), ("unstorable", "cannot be stored")],
-)
 @testing.simulated
-async def test_a_change_that_is_not_saved_is_reported(how: str, report: str) -> None:
+async def test_a_change_that_is_not_saved_is_reported() -> None:
     async with testing.cluster(1) as cluster:
         writer = cluster.ref(Writer, 0)
-        await writer.begin("callback" if how == "callback" else "task", how)
+        await writer.begin("task", "unstorable")
         await asyncio.sleep(30)
         [line] = reports(cluster)
-        assert report in line
+        assert "cannot be stored" in line
         assert await writer.history() == ["question"]

@@ -6,12 +6,14 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any
 
 import pydantic
 import pytest
 
-from ringcast import DurableActor, StoreError, handler, testing
+from ringcast import DurableActor, Node, StoreError, handler, testing, using
+from ringcast.runtime.durable.turn.state_tracker import StateTracker
 
 
 class Meter(pydantic.BaseModel):
@@ -66,6 +68,19 @@ class Ticker(DurableActor[Board], name="tasks.Ticker"):
                 await asyncio.sleep(0.1)
         except RuntimeError as error:
             errors.append(str(error))
+
+    @handler(read_only=True)
+    async def begin_in_reader(self, change: str) -> None:
+        self._task = asyncio.create_task(self._change(change, 1.0, True))
+
+    async def begin_timer(self, change: str, method: str) -> None:
+        self.state.counts["old"] += 1
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: errors.append(str(context["exception"])))
+        if method == "call_at":
+            loop.call_at(when=loop.time() + 1.0, callback=lambda: CHANGES[change](self.state))
+        else:
+            loop.call_later(1.0, CHANGES[change], self.state)
 
     @handler(shares_commit=True)
     async def work(self, fails: bool, seconds: float = 2.0, saves: bool = False) -> None:
@@ -163,3 +178,82 @@ async def test_a_change_waits_for_a_store_that_is_down() -> None:
         await asyncio.sleep(4)
         await cluster.heal_store()
         assert await stored(cluster, [0]) == [expected(CHANGES["append"])]
+
+
+@pytest.mark.parametrize("how", ["reader", "call_later", "call_at"])
+@pytest.mark.parametrize("pause", [0.0, 1.5], ids=["during the turn", "before it"])
+@testing.simulated
+async def test_a_timer_and_the_task_of_a_reader_keep_their_change(how: str, pause: float) -> None:
+    async with testing.cluster(1) as cluster:
+        ticker = cluster.ref(Ticker, 0)
+        if how == "reader":
+            await ticker.begin("field", 1e6)
+            await ticker.begin_in_reader("append")
+        else:
+            await ticker.begin_timer("append", how)
+        await asyncio.sleep(pause)
+        with pytest.raises(LookupError):
+            await ticker.work(True)
+        assert await stored(cluster, [0]) == [expected(CHANGES["append"])]
+
+
+class Gauge(DurableActor[list[str]], name="tasks.Gauge"):
+    async def put(self, text: str) -> list[str]:
+        self.state.append(text)
+        return self.state
+
+    async def listen(self, how: str) -> None:
+        listeners.append(self.state.append if how == "part" else lambda text: self.state.append(text))
+
+    async def fail(self, in_thread: bool = False) -> None:
+        if in_thread:
+            await asyncio.to_thread(self.state.append, "undone")
+        self.state.append("undone")
+        raise LookupError
+
+
+listeners: list[Callable[[str], object]] = []
+
+
+@pytest.mark.parametrize(("how", "size"), [("part", 1), ("actor", 1), ("actor", 200_000)])
+async def test_a_change_by_a_thread_between_turns_outlives_a_rollback_and_the_actor(how: str, size: int) -> None:
+    async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
+        gauge = node.ref(Gauge, 0)
+        await gauge.put("x" * size)
+        await gauge.listen(how)
+        listener = listeners.pop()
+        await asyncio.to_thread(listener, "first")
+        with pytest.raises(LookupError):
+            await gauge.fail(in_thread=True)  # The turn's own thread is rolled back with it.
+        assert (await gauge.put("saved"))[1:] == ["first", "saved"]
+        await asyncio.to_thread(listener, "last")
+        await node.stop(gauge)
+        assert (await gauge.put("again"))[1:] == ["first", "saved", "last", "again"]
+
+
+async def test_a_large_state_that_nothing_else_holds_is_encoded_once_in_a_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
+        gauge = node.ref(Gauge, 0)
+        await gauge.put("x" * 5000)
+        monkeypatch.setattr(StateTracker, "snapshot", lambda self: pytest.fail("it was encoded before a turn"))
+        await gauge.put("inline")
+        await asyncio.gather(gauge.put("queued"), gauge.put("queued"), using(gauge, idempotency_key="a").put("keyed"))
+        monkeypatch.undo()
+
+
+@testing.simulated
+async def test_a_timer_that_conflicts_with_a_turn_is_refused() -> None:
+    errors.clear()
+    async with testing.cluster(1) as cluster:
+        await cluster.ref(Ticker, 0).begin_timer("same number", "call_later")
+        await cluster.ref(Ticker, 0).work(False)
+        assert ["self.state.total outside a turn" in error for error in errors] == [True]
+        assert await stored(cluster, [0]) == [expected(by_turn, writes=2)]
+
+
+async def test_the_last_node_leaves_the_timers_of_its_loop_as_they_were(monkeypatch: pytest.MonkeyPatch) -> None:
+    loop = asyncio.get_running_loop()
+    monkeypatch.setitem(vars(loop), "call_at", own := partial(loop.call_at))
+    async with Node(discovery=[], hosts=[__name__], store="memory:") as node:
+        await node.ref(Gauge, 0).put("a")
+    assert (vars(loop)["call_at"], "call_later" in vars(loop)) == (own, False)
