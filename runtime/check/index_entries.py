@@ -30,7 +30,6 @@ class EntryComparison:
         self._entries = Entries(actor, SavedStates(actor, codec, provided), lambda error: None)
         self._checks = Checks(self._entries, SilentLog())
         self._indexes = [Index(cls, one.name, one.version, one.function, one.many) for one in cls.__indexes__]
-        self._undeclared = [one.name for one in cls.__indexes__ if one.expose is None and actor.options.expose]
 
     def problems(self, stored: SnapshotRow, snapshot: StoreSnapshot) -> list[CheckProblem]:
         """Return a problem for each index whose queries would raise because of this row."""
@@ -48,13 +47,19 @@ class EntryComparison:
                 found.append(CheckProblem(ProblemKind.INDEX, cause, remedy))
         return found
 
-    def closed_to_clients(self) -> list[CheckProblem]:
-        """Return a note on each index of an exposed class that does not say whether clients may use it."""
-        return [
-            CheckProblem(
-                ProblemKind.UNCHECKED,
-                f"clients that use the index {name} get NotAllowed",
-                "Give it expose=True if they may read whole states, and otherwise expose=False.",
-            )
-            for name in self._undeclared
-        ]
+
+def closed_to_clients(actor: ActorType, *, is_upgrade: bool) -> list[CheckProblem]:
+    """Return a problem for each index of an exposed class that does not say whether clients may use it.
+
+    It is a finding if the release before has served the class, and so had opened those indexes. Otherwise it is a note.
+    """
+    cls: Any = actor.cls
+    return [
+        CheckProblem(
+            ProblemKind.INDEX if is_upgrade else ProblemKind.UNCHECKED,
+            f"clients that use the index {one.name} get NotAllowed",
+            "Give it expose=True if they may read whole states, and otherwise expose=False.",
+        )
+        for one in cls.__indexes__
+        if one.expose is None and actor.options.expose
+    ]

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import sqlite3
 import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 import click
 
@@ -191,10 +192,10 @@ async def _check(
         await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
         checker.check_providers()
         checker.check_classes(is_default_store=is_own and isinstance(node._options.store, DefaultStore))
-        _check_store(node, source, snapshot, report, is_own=is_own)
+        await _check_store(node, source, snapshot, report, is_own=is_own)
 
 
-def _check_store(
+async def _check_store(
     node: Node, source: TransferSource, snapshot: StoreSnapshot, report: CheckReport, *, is_own: bool
 ) -> None:
     """Report why the store itself would be refused. `is_own` says that the source is the node's own store."""
@@ -208,7 +209,8 @@ def _check_store(
     if objection:
         report.add(source.name, None, CheckProblem(ProblemKind.STORE, objection))
     if is_own:
-        for name, problem in shared_classes(node._options, source.name, snapshot):
+        new_reader: Any = functools.partial(_source, node, None, None)
+        for name, problem in await shared_classes(node._options, source.name, snapshot, new_reader):
             report.add(name, None, problem)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import signal
 import sys
@@ -15,6 +16,7 @@ import pytest
 from ringcast import DurableActor, Node, Seeds, StoreError
 from tests.integration.auction import Auction
 from tests.servers import postgresql_server, redis_server
+from tests.unit.runtime.cli.beside_nodes import invoke
 
 pytestmark = pytest.mark.slow
 
@@ -86,3 +88,20 @@ async def test_a_named_store_is_refused_to_another_cluster_until_the_service_is_
         await running.wait()
     async with Node(cluster="auctions", discovery=[], store=store) as node:
         assert await node.ref(Auction, "lamp").highest() == 120
+
+
+def checked_node() -> Node:
+    return Node(discovery=[Seeds([NOWHERE])], hosts=[Auction.__module__])
+
+
+@pytest.mark.parametrize("discovery", [NOWHERE, ""])
+async def test_the_check_finds_another_cluster_only_while_it_runs(store: str, discovery: str) -> None:
+    async def findings(cluster: str) -> list[tuple[str, str]]:
+        words = "check", f"--node={__name__}:checked_node", "--json"
+        done = await invoke(*words, RINGCAST_STORE=store, RINGCAST_CLUSTER=cluster)
+        return [(finding["class"], finding["kind"]) for finding in json.loads(done.stdout)["findings"]]
+
+    async with service(store, "auctions", discovery):
+        assert await findings("others") == [("test.Auction", "store")]
+        assert await findings("auctions") == []
+    assert await findings("others") == []

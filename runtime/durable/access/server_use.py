@@ -80,7 +80,7 @@ class ServerUse:
         while True:
             found = await self._claim()
             other = None if found.payload is None else StoreUser.unpacked(found.payload)
-            if other is None or _is_gone(other):
+            if other is None or is_gone(other):
                 if await self._write(found, only.packed()):
                     return
             elif mine.may_join(other):
@@ -193,7 +193,7 @@ async def answer_probes(store: Store, uses: Sequence[ServerUse]) -> None:
         await asyncio.gather(*(use.look(found.get(use.row)) for use in changed))
 
 
-def _is_gone(other: StoreUser) -> bool:
+def is_gone(other: StoreUser) -> bool:
     """Return whether `other` is known to have been a sole user on this machine whose process has ended."""
     boot, _, file = other.life.partition(" ")
     try:

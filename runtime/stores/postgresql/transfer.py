@@ -13,7 +13,7 @@ from typing import Any
 
 from ..enqueued_items import ROW
 from ..interfaces import FLOOR, UNFINISHED, require_finished
-from ..registers import ROW_PREFIX
+from ..registers import ROW_PREFIX, register_row
 from ..transfer import BATCH, BATCH_BYTES, Batch, Table, no_store, not_empty, refusal, taken_over
 from .access import row_security
 from .address import PostgreSQLAddress
@@ -211,3 +211,10 @@ class PostgreSQLReader(PostgreSQLTransfer):
         with self._refusing():
             if remedy := await public_access_remedy(self._connection):
                 self.objection = f"ringcast_send would refuse the roles that rely on its grant to PUBLIC: {remedy}"
+
+    async def cluster_row(self, cluster: str) -> bytes | None:
+        """Return the present contents of a cluster's row."""
+        with self._refusing():
+            query = "SELECT payload FROM ringcast_state WHERE id = $1"
+            contents: bytes | None = await self._connection.fetchval(query, register_row(cluster))
+        return contents

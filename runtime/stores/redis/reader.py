@@ -11,7 +11,7 @@ from collections.abc import AsyncGenerator, Iterator
 from typing import Any
 
 from ..transfer import BATCH, Batch, Record, Table
-from .scripts import DUE, ITEM_KEYS, ITEMS, STATE
+from .scripts import DUE, ITEM_KEYS, ITEMS, REGISTER, STATE
 from .server import is_durability_required, why_lossy
 from .transfer import ROW_FIELDS, RedisKeySet, RedisTransfer, row_record
 
@@ -59,6 +59,12 @@ class RedisReader(RedisTransfer):
                 for row in (row for row, size in sizes.items() if size > ITEMS_AT_ONCE):
                     async for batch in self._read_in_pages(row):
                         yield batch
+
+    async def cluster_row(self, cluster: str) -> bytes | None:
+        """Return the present contents of a cluster's row."""
+        with self._refusing():
+            contents: bytes | None = await self._client.get(REGISTER + cluster)
+        return contents
 
     async def _pipeline(self, commands: list[tuple[Any, ...]]) -> list[Any]:
         async with self._client.pipeline(transaction=False) as pipeline:
