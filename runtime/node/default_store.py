@@ -43,8 +43,6 @@ _SCHEDULERS = (
 """Those of platforms that also run development containers and CI."""
 
 _DEVELOPMENT = (
-    "CI",
-    "CODEBUILD_CI",
     "CODER",
     "CODESPACES",
     "DEVCONTAINER",
@@ -52,7 +50,10 @@ _DEVELOPMENT = (
     "JPY_PARENT_PID",
     "REMOTE_CONTAINERS",
 )
-"""Those of development containers, notebooks and CI, which are meant to be thrown away."""
+"""Those of development containers and notebooks, which are meant to be thrown away."""
+
+_PIPELINES = "CI", "CODEBUILD_CI"
+"""Those of CI. They excuse no node that serves, because production images often keep ``CI=true`` from a build."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,8 +100,9 @@ class DefaultStore:
 
 def why_lost(file: Path, mount: Mount, environment: Mapping[str, str], *, is_serving: bool) -> str:
     """Return the evidence that a deployment would lose a file on this mount, or an empty string."""
-    is_development = any(environment.get(name, "").lower() not in ("", "0", "false") for name in _DEVELOPMENT)
-    names = _PLATFORMS if is_development else (*_PLATFORMS, *_SCHEDULERS)
+    is_development = _is_any_set(_DEVELOPMENT, environment)
+    is_throwaway = is_development or (_is_any_set(_PIPELINES, environment) and not is_serving)
+    names = _PLATFORMS if is_throwaway else (*_PLATFORMS, *_SCHEDULERS)
     platform = next((name for name in names if environment.get(name)), None)
 
     # Heroku gives each dyno an ordinary disk, with the home folder at /app, and discards it.
@@ -110,6 +112,10 @@ def why_lost(file: Path, mount: Mount, environment: Mapping[str, str], *, is_ser
     if is_serving and mount.is_container_layer and not is_development:
         return f"this node serves, and {file.parent} is on no volume"
     return ""
+
+
+def _is_any_set(names: tuple[str, ...], environment: Mapping[str, str]) -> bool:
+    return any(environment.get(name, "").lower() not in ("", "0", "false") for name in names)
 
 
 def _is_test_run() -> bool:
