@@ -19,6 +19,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import socket
 import sys
 import uuid
@@ -47,6 +48,8 @@ _TAG_CHARACTERS = 12
 
 _ONE_VIEW = "queue ", "topic "
 """Shared objects whose users must be in one view, because each takes back the items of nodes that it does not see."""
+
+_DRAWN_GROUP = re.compile("[0-9a-f]{32}")
 
 _STARTED = uuid.uuid4().hex[:16]
 """A random id that, together with the pid, identifies this process across machines."""
@@ -140,11 +143,16 @@ class StoreUser:
     def _needs_one_view(self) -> bool:
         return self.is_exclusive and self.actor.startswith(_ONE_VIEW)
 
+    @property
+    def _lasting_group(self) -> str:
+        """The group, unless ``up --workers`` has drawn it for a service, whose next release will draw another."""
+        return "" if self.is_store_named and _DRAWN_GROUP.fullmatch(self.group) else self.group
+
     def _is_like(self, other: StoreUser) -> bool:
         """Return whether the two may be nodes of one service, which need not find each other."""
         if self.looks == NOBODY and self._needs_one_view:
             return False
-        if (self.cluster, self.looks, self.group) != (other.cluster, other.looks, other.group):
+        if (self.cluster, self.looks, self._lasting_group) != (other.cluster, other.looks, other._lasting_group):
             return False
         if not self._shares_secret(other) and (self.is_secret_named or other.is_secret_named):
             return False

@@ -25,6 +25,16 @@ def test_a_service_is_updated_while_its_old_container_runs(looks: str) -> None:
     assert replace(NEW, looks=looks).may_join(replace(OLD, looks=looks))
 
 
+@pytest.mark.parametrize("looks", [NOBODY, AROUND])
+@pytest.mark.parametrize("old_group", ["", "a" * 32])
+def test_a_service_with_workers_is_updated_while_its_old_workers_run(looks: str, old_group: str) -> None:
+    old = replace(OLD, looks=looks, group=old_group)
+    new = replace(NEW, looks=looks, group="b" * 32)
+    assert new.may_join(old)
+    assert not replace(new, is_store_named=False).may_join(replace(old, is_store_named=False))
+    assert not replace(new, group="ringcast-tests-1").may_join(old)
+
+
 @pytest.mark.parametrize(
     "stranger",
     [
