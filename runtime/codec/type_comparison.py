@@ -163,7 +163,10 @@ def field_annotations(record: Any) -> dict[str, Any]:
     else:
         for base in reversed(record.__mro__):
             annotations.update(hints_of(base))
-        defaults = {name: getattr(record, name) for name in annotations if hasattr(record, name)}
+        # With slots, the class attribute is not the default.
+        fields = getattr(record, "__dataclass_fields__", {})
+        for name in annotations:
+            defaults[name] = fields[name].default if name in fields else getattr(record, name, ...)
     for name, default in defaults.items():
         if default is None:
             annotations[name] = annotations[name] | None

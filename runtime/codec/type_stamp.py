@@ -2,7 +2,7 @@
 
 A stamp is a set of entries, one for each declaration: a field's type, a named tuple's order, a stored collection. An
 entry is a hash of *what* is declared, followed by a hash of *how*. A declaration has changed if a stored stamp has its
-first hash, but with another second one.
+first hash, but with another second one. A union that has only been widened does not count as changed.
 
 A value is refused only if it does not fit a declaration that has changed. So a program whose annotations have never
 been exact keeps working, whatever else it changes. A value without a stamp is not compared at all.
@@ -34,6 +34,9 @@ _ENTRY_BYTES = _WHAT_BYTES + _HOW_BYTES
 
 _LEVELS_MAX = 8
 """The depth to which an annotation is described. An alias may refer to itself."""
+
+_WIDENED_MAX = 8
+"""The most alternatives of a union whose widening is recognised. Each adds to the chance that two hashes are equal."""
 
 _WHOLE = "the value"
 
@@ -74,17 +77,33 @@ class TypeStamp:
         return frozenset(found)
 
     @functools.cached_property
-    def _entries(self) -> frozenset[bytes]:
-        declarations = [(_collection(name), "") for name in self._collections]
+    def _declarations(self) -> list[tuple[str, list[str]]]:
+        """What is declared, each with the sorted texts of its alternatives."""
+        declarations = [(_collection(name), list[str]()) for name in self._collections]
         if self._covers_whole:
-            declarations.append((_WHOLE, _described(self._annotation)))
+            declarations.append((_WHOLE, _alternatives(self._annotation)))
         for cls in self.record_classes:
             with contextlib.suppress(Exception):  # An annotation can run any code. Such a class is not compared.
                 for name, annotation in field_annotations(cls).items():
-                    declarations.append((self._type_of((cls, name)), _described(annotation)))
+                    declarations.append((self._type_of((cls, name)), _alternatives(annotation)))
             for position, name in enumerate(_tuple_fields(cls)):
-                declarations.append((self._position_of(cls, name), str(position)))
-        return frozenset(_hash(what, _WHAT_BYTES) + _hash(how, _HOW_BYTES) for what, how in declarations)
+                declarations.append((self._position_of(cls, name), [str(position)]))
+        return declarations
+
+    @functools.cached_property
+    def _entries(self) -> frozenset[bytes]:
+        return frozenset(_entry(what, texts) for what, texts in self._declarations)
+
+    @functools.cached_property
+    def _narrower_entries(self) -> frozenset[bytes]:
+        """The entries that today's unions had if they were widened: from one type, or by one."""
+        entries: set[bytes] = set()
+        for what, texts in self._declarations:
+            if 1 < len(texts) <= _WIDENED_MAX:
+                for text in texts:
+                    entries.add(_entry(what, [text]))
+                    entries.add(_entry(what, [other for other in texts if other != text]))
+        return frozenset(entries)
 
     def require_fit(self, value: object, stored: bytes, name: str) -> None:
         """Raise `CodecError` if a value, stored with the stamp `stored`, means something else by today's declarations.
@@ -94,6 +113,7 @@ class TypeStamp:
         stored_entries = _split(stored)
         known = {entry[:_WHAT_BYTES] for entry in stored_entries}
         changed = {entry[:_WHAT_BYTES] for entry in self._entries - stored_entries} & known
+        changed -= {entry[:_WHAT_BYTES] for entry in stored_entries & self._narrower_entries}
         if not changed:
             return
         for cls in _classes_held_by(value):
@@ -131,7 +151,11 @@ class TypeStamp:
 
 def had_collection(stored: bytes, name: str) -> bool:
     """Return whether the code that has stored a stamp declared a collection."""
-    return _hash(_collection(name), _WHAT_BYTES) + _hash("", _HOW_BYTES) in _split(stored)
+    return _entry(_collection(name), []) in _split(stored)
+
+
+def _entry(what: str, alternatives: list[str]) -> bytes:
+    return _hash(what, _WHAT_BYTES) + _hash("|".join(alternatives), _HOW_BYTES)
 
 
 def _collection(name: str) -> str:
@@ -161,10 +185,10 @@ def _name_of(cls: type) -> str:
     return short_name(given_names.get(cls, cls.__name__))
 
 
-def _described(annotation: Any, level: int = 0) -> str:
-    """Return a text for an annotation that is the same for all its spellings, and in every version of Python."""
+def _alternatives(annotation: Any, level: int = 0) -> list[str]:
+    """Return texts for an annotation that are the same for all its spellings, and in every version of Python."""
     if level == _LEVELS_MAX:
-        return ""
+        return []
     texts: set[str] = set()
     with contextlib.suppress(NameError):  # An alias names something that exists only for type checkers.
         for alternative in alternatives_of(annotation):
@@ -172,9 +196,9 @@ def _described(annotation: Any, level: int = 0) -> str:
             if origin is Literal:
                 texts.update(map(repr, get_args(alternative)))
             else:
-                arguments = ",".join(_described(argument, level + 1) for argument in get_args(alternative))
+                arguments = ",".join("|".join(_alternatives(one, level + 1)) for one in get_args(alternative))
                 texts.add(f"{_name_of(origin) if isinstance(origin, type) else ''}[{arguments}]")
-    return "|".join(sorted(texts))
+    return sorted(texts)
 
 
 def _classes_held_by(value: object) -> Iterator[type]:

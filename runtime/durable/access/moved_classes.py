@@ -145,7 +145,8 @@ def may_be_former(stored: str, name: str) -> bool:
     module, _, qualname = name.partition(":")
     may_be_moved = stored_qualname == qualname
     may_be_renamed = stored_module == module and module not in MAIN_MODULES  # All notebooks have that module name.
-    if not (may_be_moved or may_be_renamed) or not traits_of(stored).has_own_rows:
+    is_default_name = bool(stored_qualname)  # A given name, such as "shop", may look like a module.
+    if not (is_default_name and (may_be_moved or may_be_renamed)) or not traits_of(stored).has_own_rows:
         return False
     is_taken = imported_type(stored) is not None or by_value_class(stored) is not None
     return not is_taken and not _is_defined(stored_module, stored_qualname)

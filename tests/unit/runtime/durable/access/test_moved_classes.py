@@ -133,3 +133,10 @@ async def test_the_default_store_is_spared(tmp_path: Path, monkeypatch: pytest.M
         with imported(**{project: account()}) as module:
             async with Node(discovery=[], hosts=[project]) as node:
                 assert await node.ref(module.Account, "ann").add(5) == 5
+
+
+@simulated
+async def test_a_given_name_is_not_taken_for_a_module() -> None:
+    store = MemoryStore("shop")
+    await add(store, 700, tea_bills=account(keywords=", name='tea_shop'"))
+    assert await add(store, 50, tea_shop=account()) == 50

@@ -103,6 +103,29 @@ HARMLESS = {
         record("a: int = 0; b: float | str = 0"),
         "Kept(a='x', b=1)",
     ),
+    "sloppy, and made optional": (record("a: int = 0", "1.5"), record("a: Optional[int] = 0"), "Kept(a=1.5)"),
+    "sloppy, and a union is widened": (
+        record("a: int | str = 0", "1.5"),
+        record("a: bytes | str | int = 0"),
+        "Kept(a=1.5)",
+    ),
+    "an alias is renamed": (
+        "Cents = typing.NewType('Cents', int)\n" + record("a: Cents = 0", "1.5"),
+        "Money = typing.Annotated[int, 'cents']\n" + record("a: Money = 0"),
+        "Kept(a=1.5)",
+    ),
+    "optional by its default, and gains slots": (
+        record("a: str = None"),
+        record("a: str = None", head="@dataclass(slots=True)\nclass Kept:"),
+        "Kept(a=None)",
+    ),
+    "a nested enum, and a field outside the constructor": (
+        "class Order:\n    class Phase(enum.StrEnum): NEW = 'new'\n"
+        + record("a: Order.Phase = None; b: int = field(init=False, default=2)", "Order.Phase.NEW"),
+        "class Order:\n    class Phase(enum.StrEnum): NEW = 'new'; OLD = 'old'\n"
+        + record("a: Order.Phase | int = None; b: int = field(init=False, default=3)"),
+        "Kept(a=<Phase.NEW: 'new'>, b=2)",
+    ),
     "narrowed to what is stored": (record("a: Any = ''", "'x'"), record("a: str = ''"), "Kept(a='x')"),
     "nested field added": (nested("a: int = 0", "1"), nested("a: int = 0; b: int = 0"), "Kept(lines=[Line(a=1, b=0)])"),
     "nested field removed": (nested("a: int = 0; b: int = 0", "1"), nested("a: int = 0"), "Kept(lines=[Line(a=1)])"),
