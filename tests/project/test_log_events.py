@@ -33,7 +33,7 @@ INDIRECT_CALLS = {
 PYTHON_WARNINGS = {
     "ringcast/django/_eager.py": "A job waits for its delay, which never passes under `RINGCAST_EAGER`.",
     "ringcast/joblib.py": "A loop is slow, because it runs in one process.",
-    "runtime/clients/blocking.py": "A client was closed late, by the garbage collector.",
+    "runtime/clients/connected_line.py": "A client was closed late, by the garbage collector.",
 }
 """The files that call `warnings.warn`, each once, and why that hides no wrong result, loss or leak."""
 
