@@ -141,6 +141,39 @@ async def test_a_value_that_a_node_does_not_carry_need_not_be_decoded(tmp_path: 
         assert await client.ref(Desk, 0).get() == "r-1"
 
 
+class Invoice(DurableActor[int]):
+    @handler(resumable=True)
+    async def bill(self) -> None:
+        await self.context.step("draft", int, 7)
+        await self.context.sleep(60, name="due")
+        await self.context.step("send", seen.append, request_id.get().name)
+
+
+@simulated
+async def test_a_waiting_run_is_blocked_by_code_that_cannot_decode_its_value(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def begin(node: Node) -> None:
+        request_id.set(Tenant("acme"))
+        await tell(node.ref(Invoice, 1).bill)
+
+    def reject(self: Tenant) -> None:
+        raise ValueError("a stricter release")
+
+    async with cluster(1, carry=[request_id]) as c:
+        await c.node(0).run(begin)
+        await asyncio.sleep(1)
+        await c.leave(0)
+        with monkeypatch.context() as release:
+            release.setattr(Tenant, "__post_init__", reject)
+            await c.start(0)
+            await asyncio.sleep(100)
+            assert seen == []
+            assert "a run cannot go on" in [entry.event for entry in c.sim.log]
+            await c.leave(0)
+        await c.start(0)
+        await asyncio.sleep(400)
+        assert seen == ["acme"]
+
+
 async def outer(call: Call, proceed: Proceed) -> Any:
     seen.append((call.actor, call.key, call.method, call.args, call.kwargs, request_id.get()))
     if call.key == 9:
