@@ -37,8 +37,8 @@ asyncio.run(main())
 
 
 @contextlib.contextmanager
-def broker(folder: Path, port: int) -> Iterator[None]:
-    (folder / "broker.conf").write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n")
+def broker(folder: Path, port: int, *, is_open_to_all: bool = True) -> Iterator[None]:
+    (folder / "broker.conf").write_text(f"listener {port} 127.0.0.1\nallow_anonymous {str(is_open_to_all).lower()}\n")
     command = [program("mosquitto", folder=Path("/usr/sbin")), "-c", str(folder / "broker.conf")]
     with subprocess.Popen(command) as process:
         try:
@@ -82,7 +82,7 @@ def test_the_bridge_reads_on_after_an_outage(tmp_path: Path) -> None:
 
 
 DRIVER_PROGRAM = """
-import asyncio
+import asyncio, contextlib
 from ringcast import Node, props
 from sensors import Sensors
 
@@ -91,8 +91,14 @@ async def main():
         sensors = await node.spawn(props(Sensors), name="sensors")
         while topic := (await asyncio.to_thread(input)):
             async with asyncio.timeout(60):
-                while not await sensors.latest(topic):  # The broker returns the command to the driver's callback.
-                    await sensors.command(topic, b"21.5")
+                while topic == "fails":  # The first commands may leave before the driver notices the outage.
+                    try:
+                        await sensors.command(topic, b"")
+                    except RuntimeError:
+                        break
+                while topic != "fails" and not await sensors.latest(topic):
+                    with contextlib.suppress(RuntimeError):
+                        await sensors.command(topic, b"21.5")  # The broker returns it to the driver's callback.
                     await asyncio.sleep(0.1)
             print(await sensors.latest(topic), flush=True)
 
@@ -116,7 +122,21 @@ def test_the_drivers_callback_tells_its_actor_also_after_an_outage(tmp_path: Pat
             assert node.stdout is not None
             print("sensors/before", file=node.stdin, flush=True)
             assert node.stdout.readline() == "b'21.5'\n"
+        print("fails", file=node.stdin, flush=True)
+        assert node.stdout.readline() == "None\n"
         with broker(tmp_path, port):
             output, log = node.communicate("sensors/after\n\n", LIMIT)
         assert (output, node.returncode) == ("b'21.5'\n", 0)
         assert "error" not in log
+
+
+def test_the_driver_raises_if_the_broker_refuses_its_login(tmp_path: Path) -> None:
+    port = free_port()
+    with session(tmp_path) as reader, broker(tmp_path, port, is_open_to_all=False):
+        for block in blocks(DOCS / "guides/blocking-code.md"):
+            if block.language == "python":
+                reader.save(block)
+        environment = reader.environment | {"MQTT_HOST": "127.0.0.1", "MQTT_PORT": str(port)}
+        command = [sys.executable, "-c", "from sensors import Driver; Driver(None).__enter__()"]
+        ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=LIMIT, check=False)
+        assert "ConnectionRefusedError: the broker has refused the login: Not authorized" in ended.stderr

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import httpx
+import psycopg
 import pytest
 
 from tests import servers
@@ -27,6 +28,21 @@ def start_and_fail(request, room):
 
 urlpatterns.append(path("rooms/<room>/failures", start_and_fail))
 """
+
+ACCESS_CHECK = """
+from django.db import connection
+
+def check(get_response):
+    def middleware(request):
+        connection.cursor().execute("select 4711")
+        return get_response(request)
+    return middleware
+"""
+
+
+def connections_of_access_checks(address: str) -> int:
+    with psycopg.connect(address) as database:
+        return len(database.execute("select from pg_stat_activity where query = 'select 4711'").fetchall())
 
 
 def events_of(response: httpx.Response) -> Iterator[tuple[str, str]]:
@@ -60,6 +76,8 @@ def test_a_browser_follows_the_lines_of_a_view_and_of_a_task(tmp_path: Path) -> 
                     reader.save(block)
         with (tmp_path / "shop/settings.py").open("a") as settings:
             settings.write('ROOT_URLCONF = "shop.urls"\nALLOWED_HOSTS = ["127.0.0.1"]\nSECRET_KEY = "of a test"\n')
+            settings.write('MIDDLEWARE = ["shop.access.check"]\n')
+        (tmp_path / "shop/access.py").write_text(ACCESS_CHECK)
         with (tmp_path / "shop/urls.py").open("a") as urls:
             urls.write(FAILING_VIEW)
         reader.run("python -m django migrate --verbosity 0", "")
@@ -85,5 +103,10 @@ def test_a_browser_follows_the_lines_of_a_view_and_of_a_task(tmp_path: Path) -> 
                     web.post("/rooms/ann/imports")
                     assert next(events_of(response))[1] == "an import has been requested"
                 assert web.get("/rooms/ann/lines", headers={"Last-Event-ID": "made up"}).status_code == 400
+
+                with contextlib.ExitStack() as tabs:
+                    for _ in range(10):
+                        assert tabs.enter_context(web.stream("GET", "/rooms/ann/lines")).status_code == 200
+                    assert connections_of_access_checks(database.address) < 5  # The last ones may still be closing.
             finally:
                 server.terminate()
