@@ -62,6 +62,8 @@ class WorkerPool:
         self._data_dir = data_dir
         self.generation = ""
         """The cluster's generation id, used as the workers' hash seed: it is random, and equal on all members."""
+        self.carried_names = frozenset[str]()
+        """The names of the variables of ``Node(carry=…)``."""
         self._folders: list[str] = []
         self._folder_locks: list[int] = []
         # The first file needs the folders, and a starter, which removes them if the node is killed.
@@ -279,7 +281,8 @@ class WorkerPool:
 
         try:
             authkey = bytes(multiprocessing.current_process().authkey)
-            await worker.connect(Setup(self._node, self._folders, environment, sys.argv, authkey, is_on_device))
+            setup = Setup(self._node, self._folders, environment, sys.argv, authkey, is_on_device, self.carried_names)
+            await worker.connect(setup)
         except BaseException:
             worker.close()
             raise

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.system.memory_use import LIMITS_MEMORY
 
+from ..activation.turns.carry import names_of
 from .dedicated.links import ProcessLinks
 from .jobs.job_line import JobLine, job_processes
 
@@ -55,6 +56,7 @@ class WorkerService:
             host = self._host
             self._pool = WorkerPool(host.node_id, self._data_dir)
             self._pool.generation = host.node_id if host.view is None else host.view.lineage
+            self._pool.carried_names = names_of(host.router.carry)
         return self._pool
 
     @property

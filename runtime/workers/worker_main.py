@@ -81,6 +81,7 @@ class Setup(NamedTuple):
     argv: list[str]
     authkey: bytes
     is_on_device: bool
+    carried_names: frozenset[str]
 
 
 def framed(message: object) -> bytes:
@@ -170,7 +171,8 @@ class WorkerMain:
         # Any thread may call `own_node`, so those calls have a packer of their own.
         for_calls = Packer(setup.node, Files(setup.folders), detached_ref)
         for_calls.scripts = self._scripts.for_replies()
-        node_line.process_line = WorkerLine(self._parent.connect, for_calls)
+        node_line.process_line = WorkerLine(self._parent.connect, for_calls, setup.carried_names)
+        self._carries = bool(setup.carried_names)
         self._scripts.stand_in_for(sys.modules["__main__"])
         self._watch_folder()
         self._parent.listen(self._report, self._on_interrupt)
@@ -327,7 +329,8 @@ class WorkerMain:
         positions = self._positions
         results = self._results
         next_payload = self._unstarted.popleft
-        direct_arguments = NUMBERS | {str} if order.is_map and order.timeout is None else frozenset[type]()
+        is_direct = order.is_map and order.timeout is None and not self._carries
+        direct_arguments = NUMBERS | {str} if is_direct else frozenset[type]()
         direct_results = frozenset[type]() if order.keep else NUMBERS
         # An interrupt can arrive until `_is_calling` is cleared, so the outer `try` also covers the `finally`.
         for position in range(len(order.payloads)):
@@ -367,7 +370,10 @@ class WorkerMain:
             self._send(BEGUN)
         self._is_calling = True
         self._on_interrupt()  # one may have arrived while the arguments were loaded
-        return self._scripts.lasting(function)(*args, **kwargs)
+        function = self._scripts.lasting(function)
+        if self._carries:
+            return node_line.call_and_forget_carried_values(functools.partial(function, *args, **kwargs))
+        return function(*args, **kwargs)
 
     def _pack_result(self, order: Order, result: object) -> Payload:
         self._is_calling = False

@@ -10,7 +10,7 @@ them. Clients may carry values too, so all are decoded under the limits for clie
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterable, Mapping
 from contextvars import ContextVar, Token
 from typing import TYPE_CHECKING, Any, cast
 
@@ -69,6 +69,7 @@ class CarriedVariables:
 
     def __init__(self, variables: Iterable[ContextVar[Any]], codec: Codec) -> None:
         self._variables = {variable.name: variable for variable in variables}
+        self.names = frozenset(self._variables)
         self._codec = codec
         unset: Bindings = [(variable, _UNSET) for variable in self._variables.values()]
         self._last_encoded: tuple[Bindings, str] = (unset, "")
@@ -80,6 +81,11 @@ class CarriedVariables:
         """Return the values of the variables that are set, by name."""
         values = {name: variable.get(_UNSET) for name, variable in self._variables.items()}
         return {name: value for name, value in values.items() if value is not _UNSET}
+
+    def set_values(self, values: Mapping[str, Any]) -> None:
+        """Set some of the variables by name, for the rest of the current context."""
+        for name, value in values.items():
+            self._variables[name].set(value)
 
     # ---- sending ---------------------------------------------------------------------------------
 
@@ -191,3 +197,8 @@ def _packed_values(data: bytes) -> dict[str, bytes]:
         reader.skip()
         values[name] = data[start : reader.tell()]
     return values
+
+
+def names_of(carry: CarriedVariables | None) -> frozenset[str]:
+    """Return the names of a node's carried variables."""
+    return frozenset() if carry is None else carry.names

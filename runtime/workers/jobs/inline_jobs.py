@@ -10,6 +10,7 @@ from collections.abc import Callable
 from contextvars import copy_context
 from typing import TYPE_CHECKING, Any
 
+from ...activation.turns.carry import names_of
 from ..dedicated.requests import PROGRESS, RAISED, RETURNED
 from ..execution import completed
 from ..own_node.node_line import current_line
@@ -40,7 +41,7 @@ class InlineJobs:
         A cancellation leaves that thread running, but ends its calls through `own_node`.
         """
         loop = asyncio.get_running_loop()
-        line = ThreadLine(self._host, copy_context())
+        line = ThreadLine(self._host, copy_context(), names_of(self._host.router.carry))
         replies: asyncio.Queue[tuple[str, Any]] = asyncio.Queue()
 
         def reply(kind: str, value: object) -> None:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError
 
+from ...activation.turns.carry import names_of
 from ..kept import size_of
 from ..packing.packer import Packer
 from ..payloads import Payload
@@ -86,6 +87,11 @@ class WorkerCalls:
         """Name the worker's node."""
         self._host = host
         self._packer = packer
+
+    @property
+    def carried_names(self) -> frozenset[str]:
+        """The names of the node's carried variables."""
+        return names_of(self._host.router.carry)
 
     def accept(self, connection: socket.socket) -> None:
         """Take over a socket that the process has opened. It opens another only if the previous one has failed."""
@@ -196,7 +202,7 @@ class WorkerCalls:
             return await self._operations.run(operation)
         self._host.calls_of_busy_workers += 1
         try:
-            return await self._operations.run(operation)
+            return await self._operations.run(operation, self.context)
         finally:
             self._host.calls_of_busy_workers -= 1
 

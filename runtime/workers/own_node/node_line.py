@@ -6,8 +6,9 @@ worker imports this module, so it imports next to nothing.
 
 from __future__ import annotations
 
-from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from collections.abc import Callable, Collection
+from contextvars import ContextVar, copy_context
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from ringcast.errors import MAYBE_EXECUTED, NodeStopped
 
@@ -15,12 +16,16 @@ if TYPE_CHECKING:
     from ....actors.ref import ActorRef, CallOptions
     from ....actors.run_handle import RunHandle
 
+R = TypeVar("R")
+
 # The verbs of operations.
 CALL = "call"
 TELL = "tell"
 START = "start"
 OPEN_STREAM = "open stream"
 NEXT_ITEM = "next item"
+WITH_VALUES = "with values"
+"""Its owner is another operation, and its keywords are the carried variables that the calling code has set."""
 
 NO_STREAM = 0
 """The stream's number in an operation that concerns no stream."""
@@ -55,6 +60,11 @@ class SharedObject(NamedTuple):
 class NodeLine(Protocol):
     """The way from blocking code to its node."""
 
+    @property
+    def carried_names(self) -> Collection[str]:
+        """The names of the variables of ``Node(carry=…)``, whose values must be sent with each operation."""
+        ...
+
     def run(self, operation: Operation) -> Any:
         """Wait for an operation, and return its result or raise its exception."""
 
@@ -67,6 +77,32 @@ current_line: ContextVar[NodeLine | None] = ContextVar("ringcast_current_line", 
 
 process_line: NodeLine | None = None
 """Set in a worker process."""
+
+
+def run_with_carried_values(line: NodeLine, operation: Operation) -> Any:
+    """Run an operation under the values that the calling code has given to carried variables."""
+    if names := line.carried_names:
+        values = {variable.name: value for variable, value in copy_context().items() if variable.name in names}
+        if values:
+            operation = (WITH_VALUES, NO_STREAM, operation, operation[3], (), values)
+    return line.run(operation)
+
+
+def call_and_forget_carried_values(call: Callable[[], R]) -> R:
+    """Call a job or a task, and keep the carried variables that it sets from the next one in its process.
+
+    Other variables last, because a module that it imports may set one for good, such as the context of `decimal`.
+    """
+    line = current_line.get() or process_line
+    if line is None or not line.carried_names:
+        return call()
+    context = copy_context()
+    try:
+        return context.run(call)
+    finally:
+        for variable, value in context.items():
+            if variable.name not in line.carried_names:
+                variable.set(value)
 
 
 def parts_of(ref: ActorRef) -> RefParts:

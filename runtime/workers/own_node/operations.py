@@ -2,13 +2,16 @@
 
 An operation is an ordinary call of the node's own refs and handles, so it has exactly the node's rights. It runs in a
 copy of the context of the handler or job that waits for the code, if there is one. The rules of that turn therefore
-apply: its deadline, call chain, trace, carried variables and commit.
+apply: its deadline, call chain, trace, carried variables and commit. A carried variable that the code has set has that
+value instead.
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Callable
+from contextvars import Context, copy_context
+from datetime import timedelta
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import NOT_SENT, CallError, NodeStopped
@@ -16,12 +19,23 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped
 from ....actors.actor import actor_type
 from ....actors.indexes import IndexAccess
 from ....actors.naming import find_class
-from ....actors.ref import ActorRef, unknown_stream
-from ....actors.run_handle import start
+from ....actors.ref import ActorRef, display, unknown_stream
+from ....actors.run_handle import RunHandle, start
 from ....actors.turn import running_turn, set_turn
 from ....actors.verbs import message_parts, tell
 from ...activation.placement.ownership import check_not_fenced
-from .node_line import NEXT_ITEM, OPEN_STREAM, START, TELL, Operation, RefParts, RunParts, SharedObject
+from .node_line import (
+    CALL,
+    NEXT_ITEM,
+    OPEN_STREAM,
+    START,
+    TELL,
+    WITH_VALUES,
+    Operation,
+    RefParts,
+    RunParts,
+    SharedObject,
+)
 
 if TYPE_CHECKING:
     from ....actors.placement import Placement
@@ -32,6 +46,9 @@ if TYPE_CHECKING:
 STREAMS_MAX = 1000
 """How many streams one worker process may have open."""
 
+_MAY_WAIT_FOR_JOB = frozenset({"result", "follow", "run"})
+"""The methods of a job's handle and of its actor that end only when the job does."""
+
 
 class Operations:
     """Runs the operations of one worker or thread, and keeps its open streams."""
@@ -40,13 +57,23 @@ class Operations:
         self._host = host
         self._streams: dict[int, AsyncIterator[Any]] = {}
 
-    async def run(self, operation: Operation) -> Any:
-        """Return the result of an operation. A stream's item comes in a tuple, which is empty at the end."""
+    async def run(self, operation: Operation, work: Context | None = None) -> Any:
+        """Return the result of an operation. A stream's item comes in a tuple, which is empty at the end.
+
+        `work` is the context of the job or the call for which the process is used, whichever of its threads asks.
+        """
         verb, stream, owner, name, args, kwargs = operation
+        if verb == WITH_VALUES:
+            assert self._host.router.carry is not None, "the names have come from this node"
+            self._host.router.carry.set_values(kwargs)
+            return await self.run(owner, work)
         if verb == NEXT_ITEM:
             return await self._next_item(stream, name)
 
-        method = getattr(self._bound(owner), name)
+        target = self._bound(owner)
+        if name in _MAY_WAIT_FOR_JOB and verb in (CALL, OPEN_STREAM):
+            await self._refuse_wait_for_plain_job(operation, target, copy_context() if work is None else work.copy())
+        method = getattr(target, name)
         if verb == TELL:
             return await tell(method, *args, **kwargs)
         if verb == START:
@@ -68,6 +95,26 @@ class Operations:
     def drop_streams(self) -> None:
         """Let go of all open streams, which ends them."""
         self._streams.clear()
+
+    async def _refuse_wait_for_plain_job(self, operation: Operation, target: object, work: Context) -> None:
+        """Raise if one plain job would wait for another. Enough of them would hold all processes, and stop all jobs."""
+        _, _, _, name, args, kwargs = operation
+        handle = cast("RunHandle[object]", target) if isinstance(target, RunHandle) else None
+        ref = target if handle is None else handle._ref
+        turn = work.run(running_turn)
+        if turn is None or not turn.cell.actor_class.is_plain_job or not isinstance(ref, ActorRef):
+            return
+        if not self._host.classes.named(ref._type_name).is_plain_job:
+            return
+        if handle is not None:
+            is_poll = name == "result" and (args[0] if args else kwargs.get("timeout")) in (0, timedelta())
+            if is_poll or await handle.status() in ("done", "failed", "cancelled"):
+                return
+        raise RuntimeError(
+            f"the job {turn.cell.name} cannot wait for the job {display(ref._type_name, ref._key)}, because it would "
+            "keep a process that the other needs. Call that job's function directly, enqueue the rest of the work "
+            "with current_job().enqueue(…), or make both jobs steps of a workflow"
+        )
 
     def _check_room_for_stream(self, name: str) -> None:
         if len(self._streams) >= STREAMS_MAX:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import concurrent.futures
 import contextlib
-from collections.abc import Coroutine
+from collections.abc import Collection, Coroutine
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
 
@@ -27,7 +27,9 @@ BLOCKS_THE_NODE = (
 class ThreadLine:
     """A `NodeLine` whose operations run in copies of one context. Nothing is pickled."""
 
-    def __init__(self, host: Host, context: Context) -> None:
+    def __init__(self, host: Host, context: Context, carried_names: Collection[str] = ()) -> None:
+        """`carried_names` are needed only if `context` is not a copy of the calling code's own."""
+        self.carried_names = carried_names
         self._host = host
         self._context = context
         self._operations = Operations(host)

@@ -20,7 +20,7 @@ import os
 import socket
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -65,8 +65,11 @@ _this_thread = _ThreadRole()
 class WorkerLine:
     """The `NodeLine` of a worker process."""
 
-    def __init__(self, connect: Callable[[], socket.socket], packer: Packer) -> None:
+    def __init__(
+        self, connect: Callable[[], socket.socket], packer: Packer, carried_names: Collection[str] = ()
+    ) -> None:
         """Use `connect` to get a new socket to the node. `packer` must be thread-safe."""
+        self.carried_names = carried_names
         self._connect = connect
         self._packer = packer
         self._pid = os.getpid()
