@@ -62,6 +62,8 @@ class HostServices:
         """Whether the node is leaving its cluster; it then starts actors only for incoming calls."""
         self.calls_of_busy_workers = 0
         """The number of open calls through `own_node` by worker processes whose work the node waits for."""
+        self.has_unfinished_tasks: Callable[[], bool] = lambda: False
+        """Returns whether a task that was running when the node began to leave has not ended."""
         self.ended: str | None = None
         """The reason why the node has ended; None until then."""
         self.on_failure: Callable[[BaseException], None] | None = None

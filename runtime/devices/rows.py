@@ -11,6 +11,8 @@ class DeviceRow(TypedDict):
     free: int
     holders: list[str]
     waiting: list[str]
+    rests_for: NotRequired[list[str]]
+    """The functions that keep failing on it, and succeed elsewhere."""
 
 
 class DeviceWaitRow(TypedDict):

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Set
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError, Unreachable
@@ -60,9 +61,9 @@ class Locator:
         node_calls.serve(rpc.DRAIN_ACTOR, self._on_drain)
 
     @property
-    def is_clear(self) -> bool:
-        """Whether no message is waiting for a lookup."""
-        return not self._held
+    def sought_actors(self) -> Set[tuple[str, Any]]:
+        """The class names and keys of the actors whose messages wait for a lookup."""
+        return self._held.keys()
 
     # ---- held messages ---------------------------------------------------------------------------
 

@@ -12,7 +12,6 @@ from ...durable.workflows.history.records import StepRecord
 from ...durable.workflows.replay.active_step import ActiveStep
 from ...durable.workflows.replay.execution import Execution
 from ...durable.workflows.steps.calls import StepCall
-from ...durable.workflows.steps.try_scope import TryScope
 from ...workers.jobs.job_workers import JobInterrupted
 from ..attempts import AttemptInterrupted, JobAttempts
 from .attempt import AttemptPhase, AttemptTimeoutError, FirstAttempt
@@ -96,10 +95,3 @@ class JoiningAttempts(JobAttempts):
 
     def _add_emitted(self, encoded: bytes) -> None:
         self._execution.run.feed().add(HANDLER, encoded)
-
-    def _is_outage(self, error: Exception, scope: TryScope, store_failures_before: int, step_name: str) -> bool:
-        """Judge the first attempt by what has happened since its own beginning."""
-        if self._first is not None:
-            scope.limited_calls.update(self._first.limited_calls)
-            store_failures_before = self._first.store_failures_before
-        return super()._is_outage(error, scope, store_failures_before, step_name)

@@ -41,6 +41,7 @@ class ActorDevices:
         self._host = host
         self._devices = host.devices
         node_calls.serve(rpc.RESERVE_DEVICE, self._on_reserve)
+        node_calls.serve(rpc.HAS_DEVICE_ROOM, self._on_has_room)
 
     def need_of_row(self, row: RegistryRow) -> DeviceNeed | None:
         """Return what the actor of a row needs."""
@@ -97,6 +98,10 @@ class ActorDevices:
         while monotonic() < self._host.fenced_actors.earliest_start(cell):  # noqa: ASYNC110
             await asyncio.sleep(CLEANUP_POLL_SECONDS)
         self._devices.end(hold)
+
+    async def _on_has_room(self, who: str, need_text: str) -> bool:
+        """Serve `rpc.HAS_DEVICE_ROOM`: return whether the actors here leave room for a task or a job."""
+        return self._devices.has_room_beside_actors(who, DeviceNeed.parse(need_text))
 
     async def _on_reserve(self, type_name: str, path: str, claim: str, need_text: str, may_wait: bool) -> str | None:
         """Serve `rpc.RESERVE_DEVICE`: return None if a device is kept for an actor, and otherwise why there is none.

@@ -104,7 +104,8 @@ class WatcherMoves:
 
         await departures.wait_until_reported(*watcher)
         pauses = itertools.islice(delays(STALE_DELAY, RETRY_DELAY), FOLLOW_ATTEMPTS)
-        await self._node_calls.repeat(pass_on_ends, pauses, while_=departures.has_successors)
+        if watcher not in departures.without_host:  # Otherwise its next node may be this one, after a restart.
+            await self._node_calls.repeat(pass_on_ends, pauses, while_=departures.has_successors)
         # Only these: a rebalanced watcher may have returned by now, and has new watches here.
         await run_to_end(self.end_watches(watcher, {watch.target: watch for watch in left_behind}, "leaving"))
 

@@ -15,6 +15,7 @@ from ringcast._device_needs import DeviceNeed
 
 from ....actors.naming import MAIN_MODULES
 from ...devices.holds import DeviceHold, DeviceWish
+from ..scheduling.slots import holder_name
 
 if TYPE_CHECKING:
     from ...devices.node_devices import NodeDevices
@@ -61,7 +62,7 @@ class DeviceWorkers:
 
         If another submitter has the same function here, they join its wish, and so find its model loaded.
         """
-        own = DeviceWish(f"task {function}", DeviceNeed.parse(need_text), _TaskScope(submitter, group, slots))
+        own = DeviceWish(holder_name(function), DeviceNeed.parse(need_text), _TaskScope(submitter, group, slots))
         known = self._devices.known_wishes()
         if group or own in known:
             return own
@@ -73,10 +74,11 @@ class DeviceWorkers:
                     return wish
         return own
 
-    def take(self, ticket: SlotTicket) -> None:
+    def take(self, ticket: SlotTicket) -> DeviceHold | None:
         """Give a new ticket the device that its offer needs, if any. `Slots` has checked that it is ready."""
         if ticket.offer.device is not None:
             self._holds[ticket] = self._devices.take(ticket.offer.device)
+        return self._holds.get(ticket)
 
     def lacks_device(self, ticket: SlotTicket) -> bool:
         """Return whether a ticket needs a device, and has lost it because its chunk came too late."""

@@ -16,9 +16,6 @@ from .capacity import Demand, Quota
 CHUNK_SECONDS = 0.05
 """A chunk is sized to run for this long, and to stay within `CHUNK_BYTES`."""
 
-AVOID_SECONDS = 30.0
-"""How long a task that has failed twice on one node waits for a node on which it has not failed."""
-
 
 @dataclass(slots=True, eq=False)
 class Group:
@@ -150,8 +147,7 @@ class Span:
         since: When the tasks were queued.
         failures: The failed runs of each task.
         refusals: The nodes that cannot run these tasks, each with its reason.
-        failed_on: The nodes on which they have failed, ascending and distinct.
-        avoids_until: Until this time, the tasks wait for a node that is not among those.
+        failed_on: The nodes on which they have failed, ascending and distinct. They wait for another, if there is one.
     """
 
     routine: Routine
@@ -166,7 +162,6 @@ class Span:
     refusals: Mapping[str, BaseException] | None = None
     was_sent: bool = False
     failed_on: tuple[str, ...] = ()
-    avoids_until: float = float("-inf")
 
     def part(self, start: int, stop: int | None = None) -> Span:
         """Return a span of some of these tasks."""
@@ -183,21 +178,12 @@ class Span:
             self.refusals,
             self.was_sent,
             self.failed_on,
-            self.avoids_until,
         )
 
-    def count_failure(self, node: str, retry_at: float) -> None:
-        """Count a failed run on a node. `retry_at` is when the tasks will be queued again.
-
-        One failure may be chance, so the first retry runs anywhere. A second on the same node suggests that the node is
-        the cause. Its slot is also the first to be free, so it would get all further retries too.
-        """
+    def count_failure(self, node: str) -> None:
+        """Count a failed run on a node. Its slot is the first to be free, so it would otherwise get all retries."""
         self.failures += 1
-        nodes = tuple(sorted({*self.failed_on, node}))
-        self.failed_on = nodes
-        has_failed_twice_on_a_node = self.failures > len(nodes)
-        if has_failed_twice_on_a_node:
-            self.avoids_until = retry_at + AVOID_SECONDS
+        self.failed_on = tuple(sorted({*self.failed_on, node}))
 
     def fail(self, error: BaseException) -> None:
         """Fail the tasks. Each gets an exception of its own, to which a map adds the item's number."""

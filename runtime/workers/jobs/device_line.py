@@ -23,7 +23,7 @@ class DeviceLine:
     """The places of the jobs that need a device.
 
     Attributes:
-        waiting: The waiting places of each function that has any, as an ordered set, the oldest first.
+        waiting: The waiting places of each function that has any, as an ordered set, the next one first.
     """
 
     def __init__(self, devices: NodeDevices) -> None:
@@ -34,6 +34,14 @@ class DeviceLine:
         """Add a place at the back of its function's line."""
         self.waiting.setdefault(place.function, {})[place] = None
 
+    def sort_group(self, place: PlaceInLine) -> None:
+        """Order the waiting jobs of a place's group by priority. Those of other groups keep their positions."""
+        places = self.waiting[place.function]
+        group = [other for other in places if other.group == place.group]
+        by_priority = iter(sorted(group, key=lambda other: -other.priority))
+        ordered = [next(by_priority) if other.group == place.group else other for other in places]
+        self.waiting[place.function] = dict.fromkeys(ordered)
+
     def remove(self, place: PlaceInLine) -> None:
         """End a place's wait, or its use of a device."""
         if place.hold is None:
@@ -42,16 +50,16 @@ class DeviceLine:
             self._devices.put_back(place.hold)
 
     def start_ready(self) -> Iterator[PlaceInLine]:
-        """Give each device that is ready to the oldest job of its function, and yield those places."""
+        """Give each device that is ready to the next job of its function, and yield those places."""
         for places in list(self.waiting.values()):
             while places:
-                oldest = next(iter(places))
-                wish = _wish_of(oldest)
+                first = next(iter(places))
+                wish = _wish_of(first)
                 if not self._devices.ask(wish):
                     break
-                oldest.hold = self._devices.take(wish)
-                self._stop_waiting(oldest)
-                yield oldest
+                first.hold = self._devices.take(wish)
+                self._stop_waiting(first)
+                yield first
 
     def _stop_waiting(self, place: PlaceInLine) -> None:
         places = self.waiting[place.function]

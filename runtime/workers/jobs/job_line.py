@@ -55,6 +55,8 @@ class PlaceInLine:
         began: When its process was ready to call the function.
         need: What it needs of a device, if anything.
         hold: That device, once it has its turn.
+        group: Its group in its queue, if it waits for a device and has a `priority`.
+        priority: Places of the same group with a lower one get their devices after it.
     """
 
     function: str
@@ -65,6 +67,8 @@ class PlaceInLine:
     has_left: bool = False
     need: DeviceNeed | None = None
     hold: DeviceHold | None = None
+    group: object = None
+    priority: int = 0
     has_turn: asyncio.Event = field(default_factory=asyncio.Event)
 
 
@@ -144,6 +148,13 @@ class JobLine:
             self._waiting[job] = place
             self.on_waiting(place)
         return place
+
+    def prioritise(self, job: Key, group: object, priority: int) -> None:
+        """Give a job that has just begun to wait for a device its place by priority."""
+        if (place := self._waiting.get(job)) is not None:
+            place.group = group
+            place.priority = priority
+            self._device_line.sort_group(place)
 
     def leave(self, place: PlaceInLine) -> None:
         """End a wait or a turn. It is safe to call this repeatedly."""

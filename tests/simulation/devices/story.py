@@ -1,13 +1,15 @@
 """Generated stories in which actors, pools, tasks and jobs with mixed needs compete, while machines fail and return.
 
 The promise: no device ever has more holders than fit, nothing runs without its device, no actor waits while there is
-room for it, and all tasks and jobs end once the actors have gone.
+room for it, and all tasks and jobs end once the actors have gone. That includes those that fail on one machine, whose
+retries wait for the others.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from random import Random
 from typing import Any
 
@@ -25,7 +27,13 @@ models: list[DeviceModel] = []
 """The last one is that of the running story."""
 
 
+def fail_on_broken_device() -> None:
+    if os.environ["RINGCAST_DEVICE"] == "GPU-b":
+        raise MemoryError
+
+
 def fit(need: Need, seconds: float) -> None:
+    fail_on_broken_device()
     models[-1].work("a task", need, seconds)
 
 
@@ -34,8 +42,9 @@ def whole(seconds: float) -> None:
     models[-1].work("a whole job", Need(), seconds)
 
 
-@job(name="devices.part", placement=Need(5).placement, concurrency=None)
+@job(name="devices.part", placement=Need(5).placement, concurrency=None, tries=3)
 def part(seconds: float) -> None:
+    fail_on_broken_device()
     models[-1].work("a small job", Need(5), seconds)
 
 
@@ -101,9 +110,10 @@ class Story:
             kind = rng.choice([whole, part]) if number % 2 else rng.choice(NEEDS)
             while self._c.now < self._end:
                 seconds = rng.choice([0.01, 1, 3, 8])
-                with contextlib.suppress(CallError):  # Only a job is refused while no member has its device.
+                # Only a job is refused while no member has its device. Actors may hold all but the broken one.
+                with contextlib.suppress(CallError, MemoryError):
                     if isinstance(kind, Need):
-                        await node.tasks(on=kind.placement, retries=20).submit(fit, kind, seconds)
+                        await node.tasks(on=kind.placement, retries=8, retry_on=MemoryError).submit(fit, kind, seconds)
                     else:
                         await (await node.enqueue(kind, seconds)).result()
                 await asyncio.sleep(rng.choice([0.01, 0.01, 5]))

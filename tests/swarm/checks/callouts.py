@@ -7,6 +7,9 @@ from collections.abc import Iterator
 from ..record import record
 from .promises import Violation
 
+RUNS_MAX = 8
+"""Each lost or leaving node may repeat the code once, but an actor that is unavailable does not."""
+
 
 def results() -> Iterator[Violation]:
     for one in record.callouts.values():
@@ -14,6 +17,8 @@ def results() -> Iterator[Violation]:
             yield Violation("own-node-call:reply", one)
         if any(len(steps) != len(set(steps)) for steps in one.steps):
             yield Violation("own-node-call:twice", one)
+        if len(one.steps) > RUNS_MAX:
+            yield Violation("own-node-call:repeated", one)
         if not record.was_harsh and any(steps != sorted(steps) for steps in one.steps):
             yield Violation("own-node-call:order", one)
 

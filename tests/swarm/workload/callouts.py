@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator
 from random import Random
 
-from ringcast import Actor, Node, handler, job, own_node, task
+from ringcast import Actor, Labels, Node, handler, job, own_node, task
 
 from ..record import Callout, record
 from .operations import ERRORS, attempt
@@ -26,7 +26,7 @@ class Desk(Actor, name="swarm.Desk", idle_after=2.0):
 
 
 def call_out(id: int) -> int | None:
-    """Tell, ask and stream, and return the reply. Return None after a failure, which a job would repeat for ever."""
+    """Tell, ask and stream, and return the reply. Return None after a failure."""
     callout = record.callouts[id]
     run = len(callout.steps)
     callout.steps.append([])
@@ -52,6 +52,18 @@ def in_job(id: int) -> int | None:
     return call_out(id)
 
 
+class Nowhere(Actor, name="swarm.Nowhere", placement=Labels(room="none")):
+    async def note(self) -> None: ...
+
+
+@job(name="swarm.call_nobody")
+def call_nobody(id: int) -> None:
+    """Fail with `Unreachable`, which uses up the job's only try."""
+    record.callouts[id].steps.append([])
+    node = own_node()
+    node.call(node.ref(Nowhere, id).note)
+
+
 class Device:
     def call_out(self, id: int) -> int | None:
         return call_out(id)
@@ -73,7 +85,7 @@ class Outpost(Actor, name="swarm.Outpost", idle_after=2.0):
 async def start(node: Node, rng: Random) -> None:
     one = Callout(seconds=rng.choice([0, 0.01, 0.3]))
     record.callouts[one.id] = one
-    place = rng.choice(["task", "job", "object", "thread"])
+    place = rng.choice(["task", "job", "object", "thread", "failing job"])
     outpost = node.ref(Outpost, rng.randrange(6))
     patience = rng.choice([None, 0.1]) if "cancel" in record.on else None
     with attempt(one, TimeoutError):
@@ -82,5 +94,7 @@ async def start(node: Node, rng: Random) -> None:
                 one.result = await node.submit(in_task, one.id)
             elif place == "job":
                 one.result = await (await node.enqueue(in_job, one.id)).result()
+            elif place == "failing job":
+                await (await node.enqueue(call_nobody, one.id)).result()
             else:
                 one.result = await (outpost.in_object if place == "object" else outpost.in_thread)(one.id)

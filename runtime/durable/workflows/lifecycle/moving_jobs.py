@@ -24,7 +24,7 @@ class MovingJobs:
         offer_retry: `RetryOffers.offer`, which a plain job awaits before a retry. The node's assembly sets it.
     """
 
-    offer_retry: Callable[[Cell, Sequence[str], float | None], Awaitable[None]]
+    offer_retry: Callable[[Cell, Sequence[str], float | None, Callable[[], None]], Awaitable[None]]
 
     def __init__(self, host: Host) -> None:
         self._host = host

@@ -1,4 +1,4 @@
-"""After its second failure on one node, a plain job is offered to other hosts, and stays if none has room."""
+"""The retry of a plain job waits for a host on which the job has not failed."""
 
 from __future__ import annotations
 
@@ -54,6 +54,11 @@ def patient() -> None:
     attempt()
 
 
+@job(name="elsewhere.twice", tries=2)
+def twice() -> None:
+    attempt()
+
+
 @job(name="elsewhere.placed", tries=4, placement=Labels(camera="1"))
 def placed() -> None:
     attempt()
@@ -66,7 +71,7 @@ def transcribe() -> None:
 
 @job(name="elsewhere.occupy", placement=Labels(busy="1"))
 def occupy() -> None:
-    time.sleep(1000)
+    time.sleep(100)
 
 
 @job(name="elsewhere.tasks", tries=4)
@@ -122,7 +127,7 @@ def pauses(handle: RunHandle[None]) -> list[float]:
     [("a", "bc", ""), ("aa", "bc", "bc"), ("aab", "bc", "c"), ("aabc", "bc", "bc"), ("aabb", "b", ""), ("aa", "", "")],
 )
 def test_a_retry_prefers_the_hosts_with_the_fewest_failures(failed_on: str, others: str, expected: str) -> None:
-    assert better_hosts(failed_on, "a", others) == tuple(expected)
+    assert better_hosts(failed_on, "a", others, may_repeat_here=True) == tuple(expected)
 
 
 @pytest.mark.parametrize("function", [stitch, patient], ids=["at once", "after leaving memory"])
@@ -137,16 +142,23 @@ async def test_the_third_attempt_runs_on_another_node_after_its_backoff(function
 
 
 @simulated
-async def test_a_job_stays_if_no_other_host_has_room() -> None:
+async def test_a_job_waits_for_a_busy_host() -> None:
     async with cluster(1, hosts=[__name__], config=NodeConfig(job_workers=1, drain_timeout=1)) as c:
         await c.add(labels={"busy": "1"})
         await c.settled()
         await c.enqueue(occupy)
         await asyncio.sleep(2)
         handle = await enqueue_on_first_node(c)
-        with pytest.raises(MemoryError):
-            await handle.result(15)
-        assert ran_on_broken_node(handle) == [True] * 6
+        await handle.result(120)
+        assert ran_on_broken_node(handle) == [True, True, False]
+
+
+@simulated
+async def test_the_last_try_is_not_spent_on_the_same_node() -> None:
+    async with cluster(2, hosts=[__name__]) as c:
+        handle = await enqueue_on_broken_node(c, twice)
+        await handle.result(10)
+        assert ran_on_broken_node(handle) == [True, False]
 
 
 @simulated
@@ -191,7 +203,7 @@ async def test_a_job_that_needs_a_device_moves_to_another_host_with_one() -> Non
         await c.settled()
         handle = await enqueue_on_broken_node(c, transcribe)
         await handle.result(10)
-        assert ran_on_broken_node(handle) == [True, True, False]
+        assert ran_on_broken_node(handle) == [True, False]
         assert attempts[handle.id][-1].node is not c.node(0)
 
 

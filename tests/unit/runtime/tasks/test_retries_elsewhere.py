@@ -1,4 +1,4 @@
-"""After its second failure on one node, a task waits at most 30 s for a suitable node on which it has not failed."""
+"""A retry waits for a suitable node on which the task has not failed, for as long as there is one."""
 
 from __future__ import annotations
 
@@ -67,24 +67,11 @@ async def render_beside_busy_node(c: Cluster, busy_seconds: float, **options: An
 
 
 @simulated
-async def test_the_first_retry_runs_anywhere_and_the_second_waits_for_another_node() -> None:
+async def test_a_retry_waits_for_another_node_however_long_that_is_busy() -> None:
     async with cluster(0, hosts=[__name__]) as c:
         await start_nodes(c, 2)
-        assert await render_beside_busy_node(c, 20) == 0
-        first, second, third = runs[0]
-        assert [first.node, second.node, third.node] == [c.node(0), c.node(0), c.node(1)]
-        assert second.began - first.began < 1
-
-
-@simulated
-async def test_a_task_waits_for_half_a_minute_at_most() -> None:
-    async with cluster(0, hosts=[__name__]) as c:
-        await start_nodes(c, 2)
-        with pytest.raises(MemoryError):
-            await render_beside_busy_node(c, 1000, retries=2)
-        _, second, third = runs[0]
-        assert third.node is c.node(0)
-        assert 30 <= third.began - second.began < 31
+        assert await render_beside_busy_node(c, 100, retries=1) == 0
+        assert [one.node for one in runs[0]] == [c.node(0), c.node(1)]
 
 
 @simulated
@@ -103,7 +90,7 @@ async def test_a_task_stops_waiting_when_the_other_node_is_gone() -> None:
         await start_nodes(c, 2)
         await c.add(hosts=[], config=NodeConfig(task_slots=0), data_dir="/data")  # It keeps the majority.
         rendering = asyncio.ensure_future(render_beside_busy_node(c, 1000))
-        await c.until(lambda: len(runs.get(0, ())) == 2, 5, "the task has failed twice")
+        await c.until(lambda: len(runs.get(0, ())) == 1, 5, "the task has failed")
         await c.kill(1)
         with pytest.raises(MemoryError):
             await rendering
@@ -127,4 +114,4 @@ def test_no_task_returns_to_a_node_while_it_has_not_tried_another(seed: int) -> 
     run(story, seed)
     for history in runs.values():
         nodes = [one.node for one in history]
-        assert len(nodes) - len(set(nodes)) <= 1
+        assert len(nodes) == len(set(nodes))

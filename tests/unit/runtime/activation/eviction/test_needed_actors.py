@@ -1,0 +1,233 @@
+"""A leaving node keeps the actors that nobody else can host for its running work, and waits for no host after that."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from ringcast import (
+    Actor,
+    CallError,
+    ChildSpec,
+    Device,
+    Labels,
+    Local,
+    Node,
+    NodeConfig,
+    Supervisor,
+    current_run,
+    job,
+    own_node,
+    props,
+    task,
+    tell,
+)
+from ringcast.testing import Cluster, cluster, simulated
+
+DISK = Labels(disk="yes")
+
+events: list[object] = []
+
+
+@pytest.fixture(autouse=True)
+def _forget() -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
+    yield
+    events.clear()
+
+
+class Index(Actor, name="needed.Index"):
+    count = 0
+
+    async def add(self) -> int:
+        await asyncio.sleep(0.05)
+        self.count += 1
+        return self.count
+
+    async def note(self, event: object) -> None:
+        await asyncio.sleep(0.1)
+        events.append(event)
+
+    async def watch_shelf(self) -> None:
+        await self.context.watch(self.context.ref(Shelf, 1))
+
+
+class Shelf(Actor, name="needed.Shelf"):
+    async def add(self) -> None: ...
+
+
+class Library(Supervisor, name="needed.Library"):
+    def __init__(self, is_child_pinned: bool) -> None:
+        self.is_child_pinned = is_child_pinned
+
+    def children(self) -> list[ChildSpec]:
+        return [ChildSpec(props(Index), name="index", on=DISK if self.is_child_pinned else None)]
+
+
+@task
+def ingest(index: Any, seconds: float = 3) -> int:
+    events.append("began")
+    node = own_node()
+    node.call(index.add)
+    time.sleep(seconds)
+    node.tell(index.note, "first")
+    count = node.call(index.add)
+    node.tell(index.note, "second")
+    node.tell(index.note, "third")
+    return int(count)
+
+
+@job(name="needed.plain", placement=DISK)
+def plain(index: Any) -> None:
+    events.append(ingest(index))
+
+
+@job(name="needed.waiting", placement=DISK)
+async def waiting() -> None:
+    await asyncio.sleep(3)
+    index = await current_run().context.lookup(Index, "index")
+    events.append(index and await index.add())
+
+
+@job(name="needed.long", placement=DISK)
+def long() -> None:
+    node = own_node()
+    for _ in range(3 if "restarted" in events else 1000):
+        index = node.lookup(Index, "index")
+        assert index is not None
+        node.call(index.add)
+
+
+async def start_index(node: Node, kind: str) -> Any:
+    match kind:
+        case "keyed":
+            return node.ref(Index, 1)
+        case "pool":
+            return await node.pool(props(Index), name="index", size=1, on=DISK)
+        case "child" | "tree":
+            library = await node.spawn(props(Library, kind == "child"), "library", on=DISK if kind == "tree" else None)
+            return await node.lookup(Index, "index", parent=library)
+        case _:
+            on = {"local": Local(), "device": Device("gpu")}.get(kind, DISK)
+            index = await node.spawn(props(Index), "index", on=on)
+            if kind == "watcher":
+                await index.watch_shelf()
+            return index
+
+
+async def start_machines(c: Cluster, others: int) -> None:
+    await c.add(labels={"disk": "yes"}, devices={"gpu:0": 1})
+    for _ in range(others):
+        await c.add()
+    await c.settled()
+
+
+async def seconds_to_leave(c: Cluster) -> float:
+    began = c.now
+    await c.leave(0)
+    return c.now - began
+
+
+@pytest.mark.parametrize(
+    ("kind", "others"),
+    [("pinned", 0), ("keyed", 0), ("child", 0), ("pool", 0), ("pinned", 2), ("device", 2), ("local", 2), ("child", 2)],
+)
+@simulated
+async def test_a_running_job_keeps_its_actor(kind: str, others: int) -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, others)
+
+        async def begin(node: Node) -> None:
+            await node.enqueue(plain, await start_index(node, kind))
+
+        await c.node(0).run(begin)
+        await asyncio.sleep(1)
+        assert await seconds_to_leave(c) < 6
+        assert events == ["began", "first", 2, "second", "third"]
+
+
+@simulated
+async def test_an_async_job_still_finds_its_actor() -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 1)
+        await c.node(0).run(lambda node: start_index(node, "pinned"))
+        await c.enqueue(waiting)
+        await asyncio.sleep(1)
+        await c.leave(0)
+        assert events == [1]
+
+
+@pytest.mark.parametrize("submitter", [0, 1])
+@simulated
+async def test_a_running_task_keeps_its_actor(submitter: int) -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 1)
+        index = await c.node(0).run(lambda node: start_index(node, "pinned"))
+        running = asyncio.ensure_future(c.node(submitter).run(lambda node: node.tasks(on=DISK).submit(ingest, index)))
+        await asyncio.sleep(1)
+        assert await seconds_to_leave(c) < 6
+        assert await running == 2
+
+
+@simulated
+async def test_an_actor_that_can_move_does_not_wait_for_the_job() -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 0)
+        index = await c.node(0).run(lambda node: node.spawn(props(Index), "index"))
+        await c.add()
+        await c.settled()
+        await c.enqueue(plain, index)
+        await asyncio.sleep(1)
+        await c.leave(0)
+        assert 1 in events  # It has started anew between the two calls.
+
+
+@simulated
+async def test_a_job_that_outlasts_the_drain_does_not_fail_for_its_stopped_actor() -> None:
+    async with cluster(0, hosts=[__name__], config=NodeConfig(drain_timeout=6)) as c:
+        await start_machines(c, 0)
+        await c.node(0).run(lambda node: start_index(node, "pinned"))
+        id = (await c.enqueue(long)).id
+        await asyncio.sleep(1)
+        await c.leave(0)
+        events.append("restarted")
+        await c.start(0)
+        await c.node(0).run(lambda node: start_index(node, "pinned"))
+        await c.job_handle(long, id).result(60)
+
+
+@pytest.mark.parametrize("kind", ["pinned", "device", "watcher", "child", "tree", "pool"])
+@simulated
+async def test_calls_to_an_actor_without_another_host_do_not_delay_the_stop(kind: str) -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 2)
+        index = await c.node(1).run(lambda node: start_index(node, kind))
+
+        async def keep_adding() -> None:
+            while True:
+                with contextlib.suppress(CallError):
+                    await index.add()
+                await asyncio.sleep(0.01)
+
+        callers = [asyncio.ensure_future(c.node(1).run(lambda _: keep_adding())) for _ in range(3)]
+        await asyncio.sleep(2)
+        assert await seconds_to_leave(c) < 4
+        for caller in callers:
+            caller.cancel()
+
+
+@simulated
+async def test_the_messages_of_such_an_actor_reach_it_after_the_restart() -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 2)
+        index = await c.node(1).run(lambda node: start_index(node, "pinned"))
+        for number in range(20):
+            await c.node(1).run(lambda _, number=number: tell(index.note, number))  # type: ignore[misc]
+        assert await seconds_to_leave(c) < 4
+        await c.start(0)
+        await c.until(lambda: len(events) == 20, 30, "all tells are handled")
+        assert events == list(range(20))
