@@ -102,7 +102,7 @@ PROMISES = {
     "device-missing": "Work that needs devices runs only with them.",
     "device-overfull": "A device never has more holders than fit on it.",
     "isolated-result": "An isolated call gets its own result, even behind a cancelled one, unless its process is lost.",
-    "own-node-call": "Blocking code gets its own replies, its messages arrive in order and once, and its errors end it.",
+    "own-node-call": "Blocking code gets its replies, its messages arrive in order and once, and its errors end it.",
     "isolated-overlap": "The process of an isolated object is gone before its actor starts again.",
     # tasks
     "task-result": "A task's result comes from its function, and a map's results are in order.",

@@ -81,6 +81,8 @@ def use_stored_things(key: str) -> list[object]:
     me.call(me.queue(key, str, tries=2).put, "queued")
     me.call(me.topic(key, str).publish, "published")
     assert list(me.stream(me.queue(key, str, tries=2).failed)) == []
+    while me.call(first.status) != "done":  # A plain job may only read the result of another that has ended.
+        pass
     return [
         me.call(run.result),
         me.call(me.job_handle(square, first.id).result),
