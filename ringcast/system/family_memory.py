@@ -51,7 +51,7 @@ class FamilyMemory:
         if newest_pid != self._newest_pid or now >= self._search_at:
             self._newest_pid = newest_pid
             self._search_at = now + SEARCH_SECONDS
-            self.members = _family_of(self._pid)
+            self.members = _family_of(self._pid, known=self.members)
 
         usages = {pid: _usage_of(pid) for pid in self.members}
         bound = self._exact + sum(self._growth(pid, usage) for pid, usage in usages.items())
@@ -101,12 +101,12 @@ def _children_of(pid: int) -> list[int]:
     return [int(child) for thread in threads for child in _read(f"/proc/{pid}/task/{thread}/children").split()]
 
 
-def _family_of(worker: int) -> list[int]:
+def _family_of(worker: int, known: list[int]) -> list[int]:
     """Return a worker and its descendants. Unlike `process_groups.families_of`, this visits no other process."""
     family = [worker]
-    for adopted in _children_of(os.getpid()):  # The server adopts orphans, which stay in their worker's group.
+    for adopted in _children_of(os.getpid()):  # The server adopts the orphans of all its workers.
         with contextlib.suppress(OSError):
-            if adopted != worker and os.getpgid(adopted) == worker:
+            if adopted != worker and (adopted in known or os.getpgid(adopted) == worker):
                 family.append(adopted)
     for member in family:  # grows while it is read
         family += _children_of(member)

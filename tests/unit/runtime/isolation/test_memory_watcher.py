@@ -139,8 +139,8 @@ def spawn_often(count):
 HOG = "import os, time; open(%r, 'w').write(str(os.getpid())); data = b'x' * (600 << 20); time.sleep(600)"
 HOG %= str(FOLDER / "hog")
 
-def orphan_hog():
-    subprocess.run(["sh", "-c", '"$0" -c "$1" &', sys.executable, HOG])
+def orphan_hog(line, **options):
+    subprocess.run(["sh", "-c", line, sys.executable, HOG], **options)
     while True:
         try:
             time.sleep(600)
@@ -290,7 +290,14 @@ async def test_a_subprocess_that_is_starting_does_not_count_its_parent_again(app
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", ["orphan_hog()", "subprocess.run([sys.executable, '-c', HOG], start_new_session=True)"])
+@pytest.mark.parametrize(
+    "how",
+    [
+        """orphan_hog('"$0" -c "$1" &')""",
+        """orphan_hog('(sleep 1; "$0" -c "$1") & sleep 0.5', start_new_session=True)""",
+        "subprocess.run([sys.executable, '-c', HOG], start_new_session=True)",
+    ],
+)
 async def test_a_detached_subprocess_counts_and_is_killed_too(app: Any, node: Node, how: str) -> None:
     with pytest.raises(MemoryError, match="job_memory"):
         await result_of(node, app.evaluate, how)
