@@ -479,6 +479,7 @@ class Reservation:
         """Give the process back. It is safe to call this repeatedly, but not during `run`."""
         on_release = self._on_release
         self._on_release = None
+        self._failure = None  # Its traceback leads back here, which would be a cycle.
         if on_release is not None:
             on_release(self)
 
