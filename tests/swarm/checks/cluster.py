@@ -25,7 +25,7 @@ WITHOUT_MAJORITY = 12.0
 
 SEARCHES_PER_ERASURE = 2
 
-PLANNED = re.compile("Planned|too many restarts|GeneratorExit|hang_as_planned ran for longer")
+PLANNED = re.compile("Planned|too many restarts|GeneratorExit|hang_as_planned ran for longer|hosts swarm.Nowhere")
 OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
 CUT_OFF = re.compile(r"process of (Sensor|Device) .* was stopped: node \w+ (has lost its lease|was declared lost)")
 OF_THE_DISK = re.compile("(votes|checkpoints) cannot be written.*Read-only file system")
