@@ -38,5 +38,5 @@ def change_message(printed: Any, change: Callable[[str], str]) -> None:
 def replaced_instance() -> object:
     """In a dataclass's ``__new__``, return the instance that `dataclasses.replace` is copying, or else None."""
     frame = sys._getframe(2)
-    is_replace = frame.f_globals is vars(dataclasses) and frame.f_code.co_name in ("replace", "_replace")
+    is_replace = frame.f_globals.get("__name__") == "dataclasses" and frame.f_code.co_name in ("replace", "_replace")
     return frame.f_locals[frame.f_code.co_varnames[0]] if is_replace else None

@@ -16,7 +16,7 @@ import copy
 import inspect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import FunctionType
-from typing import Any, NamedTuple, cast
+from typing import Any, NamedTuple
 
 from ringcast.interpreter.code_objects import names_in
 
@@ -147,7 +147,7 @@ def _call_with_subclass(
 
 def _watched(value: Any, returned: list[object], copies: dict[int, Any]) -> Any:
     """Return a copy of some nested lists and dicts, in which the lookups add their results to `returned`."""
-    kind = cast("type", type(value))
+    kind = value.__class__
     if kind is not list and kind is not dict:
         return value
     if id(value) not in copies:
