@@ -4,6 +4,9 @@ A process's first spawn of a name is its *wish*, which lasts until the process e
 changes once no member wishes for what it has, and one wishes for something else. So a rolling deployment applies its
 arguments when the last old process has gone, a rollback does the same, and a script never restarts a service's actor.
 
+If several wishes wait, that of a serving member comes first, and then that of the youngest. Otherwise a notebook could
+take the actor when the last old process has gone, and keep the deployment's arguments from it for as long as it runs.
+
 Wishes are not replicated. A process whose wish is not in force asks all members about theirs: at its spawn, and
 whenever a member has gone. The actor's node takes the change only if nobody has made another one meanwhile.
 
@@ -181,6 +184,8 @@ class SpawnWishes:
         wish.is_in_force = self._is_fulfilled(wish, row.type_name, row.spec, row.restart)
         if wish.is_in_force or await self.is_wished_elsewhere(actor, row.spec, row.restart):
             return False
+        if await self._is_wished_by(self._members_with_priority(), actor, None, None):
+            return True  # until that wish is in force, or has ended
         if self._wishes.get(actor) is not wish or self._host.is_leaving:
             return False
         if await self._supervision.replacer.replace_in_row(row, wish.spec, wish.restart):
@@ -194,7 +199,12 @@ class SpawnWishes:
         Raises:
             CallError: If none says so, and one does not answer.
         """
-        nodes = [member.id for member in self._other_spawners() if knows_names(member)]
+        return await self._is_wished_by(self._other_spawners(), actor, spec, restart)
+
+    async def _is_wished_by(
+        self, members: list[Member], actor: ActorId, spec: bytes | None, restart: Restart | None
+    ) -> bool:
+        nodes = [member.id for member in members if knows_names(member)]
         request = rpc.WISHES_FOR(*actor, spec, None if restart is None else restart.value)
         answers = (await self._node_calls.call_each(nodes, request)).values()
         if any(answer is True for answer in answers):
@@ -209,11 +219,25 @@ class SpawnWishes:
         if wish is None or spec is None:
             return wish is not None
         is_fulfilled = self._is_fulfilled(wish, type_name, spec, Restart(restart))
-        wish.is_in_force &= is_fulfilled
+        if wish.is_in_force and not is_fulfilled:
+            wish.is_in_force = False
+            self._pursue((type_name, key), wish)  # the asker may give way to it
         return is_fulfilled
 
     def _is_fulfilled(self, wish: _Wish, type_name: str, spec: bytes, restart: Restart) -> bool:
         return wish.restart is restart and is_same_spec(self._host.codec, type_name, spec, wish.spec)
+
+    def _members_with_priority(self) -> list[Member]:
+        """Return the members whose waiting wishes come before those of this process."""
+        members = self._host.members
+        serving = self._host.classes.prefer_serving(members)
+
+        def priority(member: Member) -> tuple[bool, tuple[int, str]]:
+            return member.id in serving, member.seniority
+
+        me = members.get(self._host.node_id)
+        staying = (member for member in self._other_spawners() if not member.leaving)
+        return [member for member in staying if me is None or priority(member) > priority(me)]
 
     def _other_spawners(self) -> list[Member]:
         """Return the other members that can spawn. A limited one cannot."""

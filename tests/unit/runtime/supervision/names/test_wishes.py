@@ -31,8 +31,8 @@ class Mailer(Actor):
     async def server(self) -> str:
         return self._server
 
-    async def send(self, number: int) -> None:
-        await asyncio.sleep(0.2)
+    async def send(self, number: int, seconds: float = 0.2) -> None:
+        await asyncio.sleep(seconds)
         handled.append(number)
 
     async def finish(self) -> None:
@@ -99,6 +99,38 @@ async def test_neither_a_script_nor_a_second_call_restarts_an_actor() -> None:
         await end(c, await caller(c))
         await end(c, script)
         assert starts == ["service"]
+
+
+@pytest.mark.parametrize(("is_declared", "is_script_older"), [(True, True), (True, False), (False, True)])
+@pytest.mark.parametrize("how", ["leave", "kill"])
+@simulated
+async def test_a_waiting_script_does_not_take_an_actor_from_a_deployment(
+    how: str, is_declared: bool, is_script_older: bool
+) -> None:
+    async with cluster(3, _is_script=not is_declared) as c:
+        old = c.node(0)
+        for number in range(4):
+            await old.spawn(props(Mailer, "old"), f"mail {number}")
+        for server in ("script", "new") if is_script_older else ("new", "script"):
+            node = await c.add(_is_script=server == "script" or not is_declared)
+            for number in range(4):
+                await node.spawn(props(Mailer, server), f"mail {number}")
+        await end(c, old, how)
+        assert running(c) == {"new": 4}
+        assert "script" not in starts
+
+
+@simulated
+async def test_an_actor_finishes_its_long_call_before_it_gets_new_arguments() -> None:
+    async with cluster(1) as c:
+        old, new = await caller(c), await caller(c)
+        await old.spawn(props(Mailer, "old"), "mail")
+        mailer = await new.spawn(props(Mailer, "new"), "mail")
+        for number in range(3):
+            await tell(mailer.send, number, 15)
+        await end(c, old)
+        await c.until(lambda: handled == [0, 1, 2], 60, "all tells have run")
+        assert starts == ["old", "new"]
 
 
 @simulated
