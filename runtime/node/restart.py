@@ -76,9 +76,7 @@ class Restarts:
         return {"done": is_done, "failure": self._failures.get(name)}
 
     async def _restart(self, name: str, old: Cell) -> None:
-        always_on = self._supervision.always_on
         was_always_on = old.is_always_on
-        reasons = always_on.reasons(old)
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
         actor = None if cell is None else await _wait_until_started(cell)
 
@@ -86,13 +84,9 @@ class Restarts:
             self._failures[name] = "it has ended or moved meanwhile"
         elif actor is None:
             self._failures[name] = failure(cell)["why"]
-        # Stopping it has ended `keep_running` and its subscriptions.
-        elif isinstance(cell, DurableCell):
-            if was_always_on and not cell.is_always_on:
-                await cell.maintenance.run(actor.context.keep_running)  # it stores the setting, which needs a turn
-        elif reasons:
-            await always_on.change(cell, adding=reasons)
-            always_on.renew_subscriptions(cell)
+        elif isinstance(cell, DurableCell) and was_always_on and not cell.is_always_on:
+            # Stopping it has ended `keep_running`. The setting is stored, which needs a turn.
+            await cell.maintenance.run(actor.context.keep_running)
 
     async def _keyed(self, cell: Cell) -> Cell | None:
         """Stop a keyed actor and activate it again. Return its new cell, if that is on this node."""
@@ -100,13 +94,16 @@ class Restarts:
         actor_class = cell.actor_class
         key = cell.key
 
-        cell.retire("stopped")
+        # A stop would end the subscriptions of an actor that has no row for them, and delete their cursors.
+        must_keep_duty = cell.is_always_on and not actor_class.is_durable
+        cell.retire("restarting" if must_keep_duty else "stopped")
         overdue = host.loop.call_later(self._supervision.stop_timeout, self._cancel_turns, cell, cell.epoch)
         while cell.is_registered:
             await host.wait_until_retired(cell)
         overdue.cancel()
 
-        host.supervision.always_on.leave_to_row(cell)  # or it would stay stopped
+        if not must_keep_duty:
+            host.supervision.always_on.leave_to_row(cell)  # or it would stay stopped
         if (
             key not in actor_class.cells
             and not host.is_leaving

@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, tell
+from ringcast import Actor, Node, tell
+from ringcast.runtime.node.restart import Restarts
 from ringcast.runtime.supervision.watches.always_on import AlwaysOnActors
 from ringcast.testing import Cluster, cluster, simulated
 
@@ -25,8 +26,8 @@ class Display(Actor, name="keyed.Display", idle_after=1):
     async def listen(self, topic: str = "news", keep: float | None = None) -> None:
         await self.context.subscribe(self.context.topic(topic, int, keep=keep), self.show)
 
-    async def ignore(self, topic: str = "news") -> None:
-        await self.context.unsubscribe(self.context.topic(topic, int))
+    async def ignore(self, topic: str = "news", keep: float | None = None) -> None:
+        await self.context.unsubscribe(self.context.topic(topic, int, keep=keep))
 
     async def keep(self, is_wanted: bool) -> None:
         await self.context.keep_running(is_wanted)
@@ -139,3 +140,52 @@ async def test_a_subscriber_of_a_kept_topic_misses_nothing_while_it_moves() -> N
         await leaving
         expected = {(key, number) for key in (7, "7") for number in range(20)}
         await c.until(lambda: set(heard) == expected, 20, "all messages have arrived")
+
+
+class Slow(Display, name="keyed.Slow"):
+    failures = 0
+
+    async def on_start(self) -> None:
+        await asyncio.sleep(0.5)
+        if Slow.failures:
+            Slow.failures -= 1
+            raise ConnectionError("planned")
+
+
+@pytest.mark.parametrize("failures", [0, 1])
+@simulated
+async def test_a_restart_by_command_loses_neither_a_subscription_nor_its_position(failures: int) -> None:
+    async def restart(node: Node) -> None:
+        Slow.failures = failures
+        Restarts(node._instance.reports).begin("keyed.Slow[7]", is_forced=False)
+        for number in range(20):
+            await asyncio.sleep(0.05)
+            await node.topic("log", int, keep=60).publish(number)
+
+    async with cluster(1, hosts=HERE) as c:
+        await c.ref(Slow, 7).listen("log", 60)
+        await c.ref(Slow, 7).listen("news")
+        [before] = [cell.actor for cell in c.node(0).node._host.cells() if cell.key == 7]
+        await c.node(0).run(restart)
+        await c.until(lambda: heard == [(7, number) for number in range(20)], 20, "all messages have arrived")
+        assert all(cell.actor is not before for cell in c.node(0).node._host.cells())
+        assert await hearers(c) == [7]
+
+
+@pytest.mark.parametrize("how", ["unsubscribe", "stop"])
+@simulated
+async def test_the_end_of_a_subscription_deletes_its_own_cursor(how: str) -> None:
+    async def publish(number: int) -> None:
+        await c.node(0).run(lambda node: node.topic("log", int, keep=60).publish(number))
+        await asyncio.sleep(1)
+
+    async with cluster(1, hosts=HERE) as c:
+        display = c.ref(Display, 7)
+        await display.listen("log", 60)
+        await publish(1)
+        await (display.ignore("log", 60) if how == "unsubscribe" else c.node(0).stop(display))
+        await asyncio.sleep(1)
+        await publish(2)
+        await display.listen("log", 60)  # an old cursor would continue with 2
+        await publish(3)
+        assert heard == [(7, 1), (7, 3)]
