@@ -5,7 +5,8 @@ serves, all share the keys.
 
 A program that ends in `Node.serve_forever` says so only after its set-up. When several start together, the first to get
 there would take all keys, and give most of them back a moment later. So its declaration can *spare* the members with
-which it shares keys at that time: they keep their shares until it declares again without that.
+which it shares keys at that time: they keep their shares until it declares again without that. It spares nobody
+beside one that has run for much longer, such as a notebook: the service's first actors would start there, and move.
 
 Like all placement this is a function of the view, and a change of it is an ordinary hand-off.
 """
@@ -19,6 +20,9 @@ from ..member import View, once_per_view
 
 NOBODY = 0
 """As `spared_up_to`, spares no member."""
+
+TOGETHER_MS = 30_000
+"""By how much a member's start may precede a node's own, so that both count as starting together."""
 
 
 def with_serving(features: Mapping[str, str], spared_up_to: int = NOBODY) -> dict[str, str]:
@@ -48,7 +52,10 @@ def last_to_spare(view: View, hosts: Iterable[tuple[str, ...]], node_id: str) ->
     """
     sharing = {one for ids in hosts if node_id in ids for one in ids} - {node_id}
     undeclared = (member for member in view.members if listed_value(member.features, SERVES) is None)
-    return max((member.incarnation for member in undeclared if member.id in sharing), default=NOBODY)
+    starts = [member.incarnation for member in undeclared if member.id in sharing]
+    if not starts or min(starts) < _incarnations_in(view)[node_id] - TOGETHER_MS:
+        return NOBODY
+    return max(starts)
 
 
 @once_per_view

@@ -50,6 +50,12 @@ def test_a_starting_service_spares_only_those_that_shared_keys_with_it() -> None
     assert last_to_spare(view, Groups().hosts(view).values(), "b") == NOBODY
 
 
+def test_a_service_spares_nobody_beside_a_member_that_has_started_long_before_it() -> None:
+    view = View("x", 1, (script("notebook", 1), script("a", 60_000), script("b", 60_001)))
+    assert last_to_spare(view, [("a", "b", "notebook")], "a") == NOBODY
+    assert last_to_spare(view, [("a", "b"), ("notebook",)], "a") == 60_001
+
+
 def test_a_new_declaration_replaces_the_old_one_and_a_malformed_one_spares_nobody() -> None:
     assert with_serving(service("a", 5).features)[HOLDS] == "release=12,serves"
     assert hosts(script("a", holds="release=12,serves=²"), script("b"))["Cart"] == ("a",)

@@ -97,6 +97,16 @@ async def test_a_node_that_never_serves_loses_its_share() -> None:
         assert await homes(c) == {c.node(1).id}
 
 
+@simulated
+async def test_a_service_leaves_none_of_its_first_actors_to_a_notebook_that_was_there_long_before() -> None:
+    async with cluster(1, hosts=HERE, _is_script=True) as c:
+        await asyncio.sleep(40)
+        service = await c.add(_is_script=True)
+        await serve(c, service)
+        await asyncio.sleep(0.5)
+        assert await homes(c) == {service.id}
+
+
 @pytest.mark.slow
 @pytest.mark.smoke
 @pytest.mark.parametrize("way", ["lifespan", "hosts", "serve_forever"])

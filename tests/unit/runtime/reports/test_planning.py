@@ -66,6 +66,24 @@ async def test_removing_and_adding_a_node_go_as_planned() -> None:
 
 
 @simulated
+async def test_a_plan_gives_a_script_no_keys() -> None:
+    async with cluster(2, hosts=HOSTS) as c:
+        script = (await c.add(_is_script=True)).id
+        observed = await observe(c)
+        second, before = c.node(1).id, owners(c)
+        await c.leave(1)
+        await c.settled()
+        moved = sum(old != new for old, new in zip(before, owners(c), strict=True)) / 1024
+
+    assert [member["id"] for member, _ in observed if member.get("is_script")] == [script]
+    members = [member for member, _ in observed]
+    loads = {member["id"]: Load(*reports) for member, reports in observed}
+    assert predict(members, loads, [], [script]).keys == 0
+    without_second = predict(members, loads, [], [second])
+    assert (without_second.keys, without_second.share[script]) == (moved, 0)
+
+
+@simulated
 async def test_actors_that_are_nearly_always_busy_are_named() -> None:
     async def feed(node: Node) -> None:
         for _ in range(10):
