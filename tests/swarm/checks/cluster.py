@@ -83,14 +83,20 @@ def _was_frozen_throughout(machine: str, now: float) -> bool:
     return all(record.was_frozen(machine, now - ago, now - ago) for ago in (0.01, SHUTDOWN / 2, SHUTDOWN - 0.1))
 
 
-def _blames_a_slow_node(text: str, now: float) -> bool:
-    """Return whether a supervisor's start has failed for a spawn's timeout, which names a node with a slow loop."""
+def _blames_a_faulty_node(text: str, now: float) -> bool:
+    """Return whether a supervisor's start has failed for a spawn's timeout, which names a slow or half cut-off node.
+
+    A node with one broken path stays a member for longer than a spawn waits for its replica of the row.
+    """
     timeout = SPAWN_TIMED_OUT.search(text)
     if timeout is None:
         return False
     named = {entry.machine for entry in record.cluster.sim.log if entry.values.get("node") == timeout[1]}
     # The error is logged after the supervisor's other children have stopped, which a slow loop delays as well.
-    return any(record.was_frozen(machine, now - 2 * TIMEOUT, now) for machine in named)
+    if any(record.was_frozen(machine, now - 2 * TIMEOUT, now) for machine in named):
+        return True
+    cuts = (fault for fault in record.faults if fault.kind == "cut" and named & {fault.machine, fault.other})
+    return any(cut.at <= now - TIMEOUT and now - TIMEOUT / 2 <= cut.at + cut.seconds for cut in cuts)
 
 
 def errors() -> Iterator[Violation]:
@@ -109,7 +115,7 @@ def errors() -> Iterator[Violation]:
         text = str(entry)
         if TIMED_OUT.search(text) and _was_frozen_throughout(entry.machine, entry.now):
             continue
-        if _blames_a_slow_node(text, entry.now):
+        if _blames_a_faulty_node(text, entry.now):
             continue
         if OF_THE_DISK.search(text) and record.had("disk"):
             continue
