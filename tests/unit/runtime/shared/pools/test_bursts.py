@@ -205,9 +205,34 @@ async def test_a_loading_actor_neither_loses_a_rotations_tells_nor_holds_up_thei
             await tell(using(pool, timeout=2 if trouble == "timeout" else None).convert, file)
         assert now() - began < 1
         if trouble == "stop":
-            await node.stop(pool)
+            loading = [await node.lookup(CrowdedModel, name, parent=pool) for name in "12"]
+            stops = asyncio.gather(*map(node.stop, loading))
+            await asyncio.sleep(1)  # their starts fail only later
+            assert Counter(handled) == Counter(range(count))
+            await stops
         await asyncio.sleep(8)
         assert Counter(handled) == Counter(range(count))
 
     async with cluster(3) as c:
         await c.node(0).run(use)
+
+
+@simulated
+async def test_the_stop_of_a_pool_makes_dead_letters_of_the_waiting_tells_that_it_overtakes() -> None:
+    """A tell that a loading actor passes on at its last moment may reach the started one after its stop."""
+
+    async def use(node: Node) -> None:
+        pool = await node.pool(props(CrowdedModel), per_node=1, route=RoundRobin())
+        await asyncio.gather(*(pool.ping() for _ in range(3)))
+        for file in range(6):
+            await tell(pool.convert, file)
+        await node.stop(pool)
+        await asyncio.sleep(8)
+
+    async with cluster(3) as c:
+        handled.clear()
+        await c.node(0).run(use)
+        letters = [letter for node in c.nodes for letter in node.dead_letters]
+        own_tells = 2  # of the loading actors to themselves
+        assert len(set(handled)) == len(handled) >= 4
+        assert len(handled) + len(letters) - own_tells == 6
