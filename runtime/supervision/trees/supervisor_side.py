@@ -78,10 +78,22 @@ class SupervisorSide:
     def stops_with_its_parent(self, cell: Cell) -> bool:
         """Return whether an actor has a parent on this node that stops it in order."""
         state = cell.spawn_state
-        if state is None or state.parent is None:
+        if state is None or state.parent is None or self._leaves_before_its_pool(cell):
             return False
         parent = self._supervision.relatives.cell_of(state.parent)
         return parent is not None and parent.children is not None and cell.me in parent.children
+
+    def waits_for_its_pool(self, cell: Cell) -> bool:
+        """Return whether an actor is a pool's supervisor, and has actors here that leave this node before it."""
+        children = children_of(cell) if cell.actor_class.name == POOL else None
+        actors = map(self._supervision.relatives.cell_of, cast("Iterable[ActorRef]", children or ()))
+        return any(actor is not None and self._leaves_before_its_pool(actor) for actor in actors)
+
+    def _leaves_before_its_pool(self, cell: Cell) -> bool:
+        """A pool's actors need no order. One at a time, their calls would add up to more than the drain."""
+        state = spawn_state_of(cell)
+        is_in_pool = state is not None and state.pool is not None and state.outlives_its_node
+        return is_in_pool and self._supervision.has_successors()
 
     def is_failing(self, cell: Cell, now: float) -> bool:
         """Return whether an actor exceeded the root's restart intensity, and has not stayed up long enough since."""
