@@ -100,7 +100,7 @@ class Operations:
         """Raise if one plain job would wait for another. Enough of them would hold all processes, and stop all jobs."""
         _, _, _, name, args, kwargs = operation
         handle = cast("RunHandle[object]", target) if isinstance(target, RunHandle) else None
-        ref = target if handle is None else handle._ref
+        ref = cast("object", target if handle is None else handle._ref)
         turn = work.run(running_turn)
         if turn is None or not turn.cell.actor_class.is_plain_job or not isinstance(ref, ActorRef):
             return
