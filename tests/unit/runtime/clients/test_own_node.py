@@ -209,7 +209,7 @@ class TestEveryPlace:
             assert item == "queued"
 
     async def test_spawn_supervise_lookup_and_stop(self, node: Node, place: str) -> None:
-        assert await run_in(place, node, use_a_tree, place) == [["spawned"], [0, 1], None, None]
+        assert await run_in(place, node, use_a_tree, f"tree of {place}") == [["spawned"], [0, 1], None, None]
 
     async def test_a_misuse_says_what_to_write(self, node: Node, place: str) -> None:
         await run_in(place, node, misuse)
