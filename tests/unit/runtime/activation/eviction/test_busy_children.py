@@ -87,3 +87,22 @@ async def test_an_actor_of_a_per_node_pool_handles_its_waiting_tells_before_its_
         await c.node(1).run(call)
         await c.leave(0)
         await c.until(lambda: sorted(finished) == list(range(12)), 20, "all tells have run")
+
+
+@pytest.mark.parametrize("leaver", [0, 1])
+@simulated
+async def test_a_new_caller_tells_no_actor_of_a_per_node_pool_on_a_leaving_node(leaver: int) -> None:
+    async def call(node: Node) -> None:
+        for number in range(20):
+            await tell(pool.answer, number, 0)
+            await asyncio.sleep(0.02)
+
+    async with cluster(2, hosts=HERE) as c:
+        caller = await c.add(hosts=[])
+        pool = await caller.run(lambda node: node.pool(props(Model), per_node=8, route=RoundRobin()))
+        await asyncio.sleep(1)
+        leaving = asyncio.create_task(c.leave(leaver))
+        await asyncio.sleep(0.05)
+        await caller.run(call)
+        await leaving
+        await c.until(lambda: sorted(finished) == list(range(20)), 20, "all tells have run")
