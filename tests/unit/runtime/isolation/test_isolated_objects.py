@@ -218,9 +218,11 @@ async def test_a_hung_process_is_gone_before_its_actor_starts_elsewhere(change: 
             hung.append((camera, c.owner(camera), processes_of(c.owner(camera))[-1]))
             await tell(camera.expose, 1000)
         changing = asyncio.ensure_future(c.add() if change == "join" else c.leave(0))
-        await asyncio.sleep(3)
-        moved = [one for one in hung if (await c.node(1).locate(one[0])).id != one[1].id]
-        assert moved
+        moved: list[Any] = []
+        async with asyncio.timeout(3 if change == "leave" else 13):  # A join gives running calls `drain_timeout`.
+            while not moved:
+                await asyncio.sleep(0.1)
+                moved = [one for one in hung if (await c.node(1).locate(one[0])).id != one[1].id]
         for camera, _, process in moved:
             assert await camera.expose(0) == 1
             assert process.ended.done()
