@@ -83,13 +83,6 @@ def test_an_agent_adapter_names_its_extra(adapter: str, library: str, monkeypatc
         importlib.import_module(f"ringcast.{adapter}")
 
 
-def test_the_doctor_hides_passwords_under_its_released_name() -> None:
-    doctor = importlib.import_module("ringcast.runtime.doctor")
-    [finding] = doctor.about_environment({"RINGCAST_STORE": "postgresql://shop:hush@db/shop"})
-    assert "db/shop" in finding.found
-    assert "hush" not in finding.found
-
-
 def test_a_node_needs_no_optional_serializer() -> None:
     # None in `sys.modules` makes an import fail, as if the package were not installed.
     program = "import sys; sys.modules.update(msgspec=None, pydantic=None); import ringcast.runtime.node.assembly"

@@ -211,10 +211,10 @@ async def test_a_server_that_loses_saves_is_refused_unless_that_is_accepted(
     monkeypatch.setenv("RINGCAST_STORE_DURABLE", "no")
     with structlog.testing.capture_logs() as logs:
         async with opened(server.address) as store:
+            check = "check", f"--node={__name__}:lone_node", "--store", server.address, "--json"
+            assert (await invoke(*check)).exit_code == 0
             await commit(store, saving(await claimed(store)), 5.0)
     assert "warning" not in [event["log_level"] for event in logs]
-    check = "check", f"--node={__name__}:lone_node", "--store", server.address, "--json"
-    assert (await invoke(*check)).exit_code == 0
     monkeypatch.delenv("RINGCAST_STORE_DURABLE")
     assert remedy in (await invoke(*check)).stdout
 

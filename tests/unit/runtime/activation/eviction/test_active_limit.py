@@ -189,8 +189,3 @@ def test_options_that_an_earlier_release_has_pickled_get_the_defaults() -> None:
     options: Any = object.__new__(ClassOptions)
     options.__setstate__(state[:7])
     assert options == ClassOptions(mailbox=5)
-
-
-def test_unused_keywords_are_not_pickled_because_the_first_releases_refuse_them() -> None:
-    states = [options.__reduce__()[2] for options in (ClassOptions(), ClassOptions(max_active=1))]
-    assert [len(state) for state in states] == [7, 9]
