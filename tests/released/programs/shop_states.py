@@ -92,8 +92,8 @@ class Holds:
 
 
 class Bill(Holds, DurableActor[Invoice], name="shop.Bill", expose=True):
-    by_status = index(lambda state: state.status)
-    by_tag = index(lambda state: state.tags, many=True)
+    by_status = index(lambda state: state.status, expose=True)
+    by_tag = index(lambda state: state.tags, many=True, expose=True)
 
     async def tag(self, tag: str) -> None:
         self.state.tags |= {tag}
