@@ -155,6 +155,15 @@ def openssl_3() -> Path:
 
 
 @contextmanager
+def plain_database() -> Iterator[str]:
+    """Run PostgreSQL for the role that the pages name. The server's own is called ringcast, like the store's schema."""
+    with servers.postgresql_server() as server:
+        new_owner = "CREATE ROLE shop LOGIN CREATEDB; ALTER DATABASE postgres OWNER TO shop"
+        subprocess.run([servers.program("psql"), "-qX", server.address, "-c", new_owner], check=True)
+        yield server.address.replace("//ringcast@", "//shop@")
+
+
+@contextmanager
 def hosted_database(example: str, folder: Path) -> Generator[dict[str, str], None, None]:
     """Run PostgreSQL behind a pooler that insists on TLS. Yield its variables, with the parameters of `example`."""
     cert, key = folder / "host.pem", folder / "host.key"
@@ -182,7 +191,7 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     with ExitStack() as hosts, session(tmp_path) as reader:
         for block in blocks(ROOT / page):
             if re.fullmatch(r"export DATABASE_URL='.*:5432/\w+'\n", block.text):  # PostgreSQL's own port
-                reader.environment["DATABASE_URL"] = hosts.enter_context(servers.postgresql_server()).address
+                reader.environment["DATABASE_URL"] = hosts.enter_context(plain_database())
             elif address := re.fullmatch(r"export DATABASE_URL='(.*)'\n", block.text):
                 reader.environment |= hosts.enter_context(hosted_database(address[1], tmp_path))
             elif block.text.startswith("export REDIS_URL="):
