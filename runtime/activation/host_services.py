@@ -63,7 +63,7 @@ class HostServices:
         self.calls_of_busy_workers = 0
         """The number of open calls through `own_node` by worker processes whose work the node waits for."""
         self.has_unfinished_tasks: Callable[[], bool] = lambda: False
-        """Returns whether a task that was running when the node began to leave has not ended."""
+        """Returns whether a task runs on or for this node. Those that begin during the drain do not count."""
         self.ended: str | None = None
         """The reason why the node has ended; None until then."""
         self.on_failure: Callable[[BaseException], None] | None = None

@@ -60,6 +60,8 @@ class NeededActors:
             return False
         if cell.spawn_state is not None:
             return cell in self._spawned
+        if self._host.lingering.is_needed_here(cell) and not self._host.classes.owners(cell.actor_class):
+            return True  # Its pin keeps its key here.
         # Only the last node still owns its keys. There, a durable actor can start again for each call without a loss.
         is_in_memory = not (cell.actor_class.is_durable or cell.actor_class.traits.leaves_last)
         return is_in_memory and not self._host.supervision.has_successors()

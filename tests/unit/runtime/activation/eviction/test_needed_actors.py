@@ -15,6 +15,7 @@ from ringcast import (
     CallError,
     ChildSpec,
     Device,
+    DurableActor,
     Labels,
     Local,
     Node,
@@ -54,6 +55,23 @@ class Index(Actor, name="needed.Index"):
 
     async def watch_shelf(self) -> None:
         await self.context.watch(self.context.ref(Shelf, 1))
+
+
+class DiskIndex(Index, name="needed.DiskIndex", placement=DISK):
+    async def on_stop(self, reason: object) -> None:
+        if self.context.key == "long":
+            await asyncio.sleep(0.5)
+            events.append("stopped")
+
+
+class StoredIndex(DurableActor[list[int]], name="needed.StoredIndex", placement=DISK):
+    async def add(self) -> int:
+        self.state.append(1)
+        return len(self.state)
+
+    async def note(self, event: object) -> None:
+        await asyncio.sleep(0.1)
+        events.append(event)
 
 
 class Shelf(Actor, name="needed.Shelf"):
@@ -102,10 +120,21 @@ def long() -> None:
         node.call(index.add)
 
 
+@job(name="needed.long_with_key", placement=DISK)
+def long_with_key() -> None:
+    node = own_node()
+    for _ in range(3 if "restarted" in events else 1000):
+        node.call(node.ref(DiskIndex, "long").add)
+
+
 async def start_index(node: Node, kind: str) -> Any:
     match kind:
         case "keyed":
             return node.ref(Index, 1)
+        case "pinned key":
+            return node.ref(DiskIndex, 1)
+        case "stored key":
+            return node.ref(StoredIndex, 1)
         case "pool":
             return await node.pool(props(Index), name="index", size=1, on=DISK)
         case "child" | "tree":
@@ -134,7 +163,10 @@ async def seconds_to_leave(c: Cluster) -> float:
 
 @pytest.mark.parametrize(
     ("kind", "others"),
-    [("pinned", 0), ("keyed", 0), ("child", 0), ("pool", 0), ("pinned", 2), ("device", 2), ("local", 2), ("child", 2)],
+    [
+        *((kind, 0) for kind in ("pinned", "keyed", "child", "pool")),
+        *((kind, 2) for kind in ("pinned", "device", "local", "child", "pinned key", "stored key")),
+    ],
 )
 @simulated
 async def test_a_running_job_keeps_its_actor(kind: str, others: int) -> None:
@@ -161,12 +193,13 @@ async def test_an_async_job_still_finds_its_actor() -> None:
         assert events == [1]
 
 
+@pytest.mark.parametrize("kind", ["pinned", "pinned key"])
 @pytest.mark.parametrize("submitter", [0, 1])
 @simulated
-async def test_a_running_task_keeps_its_actor(submitter: int) -> None:
+async def test_a_running_task_keeps_its_actor(submitter: int, kind: str) -> None:
     async with cluster(0, hosts=[__name__]) as c:
         await start_machines(c, 1)
-        index = await c.node(0).run(lambda node: start_index(node, "pinned"))
+        index = await c.node(0).run(lambda node: start_index(node, kind))
         running = asyncio.ensure_future(c.node(submitter).run(lambda node: node.tasks(on=DISK).submit(ingest, index)))
         await asyncio.sleep(1)
         assert await seconds_to_leave(c) < 6
@@ -187,6 +220,36 @@ async def test_an_actor_that_can_move_does_not_wait_for_the_job() -> None:
 
 
 @simulated
+async def test_a_kept_key_moves_when_another_host_joins() -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 2)
+        index = await c.node(0).run(lambda node: start_index(node, "stored key"))
+        running = asyncio.ensure_future(c.node(1).run(lambda node: node.tasks(on=DISK).submit(ingest, index, 15)))
+        await asyncio.sleep(1)
+        leaving = asyncio.ensure_future(c.leave(0))
+        await asyncio.sleep(1)
+        assert await c.node(1).run(lambda node: node.ref(StoredIndex, 1).add()) == 2
+        successor = await c.add(labels={"disk": "yes"})
+        await asyncio.sleep(3)
+        assert (await c.node(1).locate(index)).id == successor.id
+        assert await running == 3
+        await leaving
+
+
+@simulated
+async def test_a_kept_key_stops_in_order_before_the_end_of_the_drain() -> None:
+    async with cluster(0, hosts=[__name__], config=NodeConfig(drain_timeout=6)) as c:
+        await start_machines(c, 2)
+        id = (await c.enqueue(long_with_key)).id
+        await asyncio.sleep(1)
+        assert await seconds_to_leave(c) < 8
+        assert events == ["stopped"]
+        events.append("restarted")
+        await c.start(0)
+        await c.job_handle(long_with_key, id).result(60)
+
+
+@simulated
 async def test_a_job_that_outlasts_the_drain_does_not_fail_for_its_stopped_actor() -> None:
     async with cluster(0, hosts=[__name__], config=NodeConfig(drain_timeout=6)) as c:
         await start_machines(c, 0)
@@ -200,7 +263,7 @@ async def test_a_job_that_outlasts_the_drain_does_not_fail_for_its_stopped_actor
         await c.job_handle(long, id).result(60)
 
 
-@pytest.mark.parametrize("kind", ["pinned", "device", "watcher", "child", "tree", "pool"])
+@pytest.mark.parametrize("kind", ["pinned", "pinned key", "device", "watcher", "child", "tree", "pool"])
 @simulated
 async def test_calls_to_an_actor_without_another_host_do_not_delay_the_stop(kind: str) -> None:
     async with cluster(0, hosts=[__name__]) as c:
