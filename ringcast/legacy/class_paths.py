@@ -37,7 +37,11 @@ RELEASED_NAMES = {current.partition(":")[2]: released for released, current in C
 FORMER_MODULES = frozenset(
     {"ringcast.runtime.failures", *(f"ringcast.runtime.tasks.{name}" for name in ("arrays", "functions", "packing"))}
 )
-"""The modules by which pickles name functions that have moved. Each still exists, and only imports its functions."""
+"""The modules by which pickles name functions that have moved. Each still exists, and only imports its functions.
+
+Nothing that is stored names those of `tasks`. They serve nodes of 0.11, but this release therefore sends the same
+names, so whoever deletes them must rename them on arrival for one more release. Until 0.13.
+"""
 
 
 def pickled_as_part_of(module: str) -> Callable[[F], F]:

@@ -1,4 +1,4 @@
-"""The path under which pickles name parts of `workers.packing.arrays`; see `legacy.class_paths`."""
+"""Where nodes of 0.11 look for parts of `workers.packing.arrays`; see `legacy.class_paths`. Until 0.13."""
 
 from ..workers.packing.arrays import ArraySharing, _copy, _read_only, _same
 
