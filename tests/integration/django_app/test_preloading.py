@@ -113,3 +113,35 @@ def test_a_task_that_grows_beyond_the_memory_limit_still_sends_task_finished(pro
     project.migrate()
     project.script(RUN_TASK)
     project.wait_for_notes("FAILED")
+
+
+EARLIER_TASK = """
+@task()
+def greet():
+    pass
+"""
+
+RUN_BOTH_TASKS = """
+import asyncio
+from ringcast import Node, NodeConfig
+
+async def work():
+    async with Node(config=NodeConfig(job_workers=1, job_memory=200 << 20)):
+        for one in (tasks.greet, tasks.export):
+            result = await one.aenqueue()
+            while not result.is_finished:
+                await asyncio.sleep(0.1)
+                await asyncio.to_thread(result.refresh)
+    return result
+
+result = asyncio.run(work())
+assert [error.exception_class for error in result.errors] == [MemoryError] and result.attempts == 1, result
+"""
+
+
+def test_task_finished_says_ready_before_a_task_is_repeated_in_a_new_process(project: Project) -> None:
+    project.append("shop/settings.py", "TASKS = {'default': {'BACKEND': 'ringcast.django.TaskBackend'}}\n")
+    project.append("shop/tasks.py", GROWING_TASK + EARLIER_TASK)
+    project.migrate()
+    project.script(RUN_BOTH_TASKS)
+    assert project.query("SELECT text FROM shop_note ORDER BY id")[1:] == ["READY", "FAILED"]
