@@ -66,6 +66,7 @@ SHARED_BY_THREADS = (
     "tests/unit/runtime/stores/test_redis_pool.py",
     "tests/unit/runtime/stores/test_registers.py",
     "tests/unit/runtime/stores/test_sqlite.py",
+    "tests/unit/runtime/workers/",
 )
 """Further tests for free-threaded Python: of code that threads share, or that reads reference counts."""
 

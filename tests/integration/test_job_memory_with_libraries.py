@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of
+from tests.unit.runtime.workers.applications import MIB, imported, node_for, result_of
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these limits")]
 

@@ -19,8 +19,8 @@ import pytest
 
 from ringcast import CallTimeout, ConfigError, Device, Node, NodeConfig, WorkerLost, props
 from tests.unit.runtime.cli.beside_nodes import invoke
-from tests.unit.runtime.isolation.applications import MIB, imported, result_of, times_warned, until
 from tests.unit.runtime.places import new_cluster
+from tests.unit.runtime.workers.applications import MIB, imported, result_of, times_warned, until
 
 pytestmark = pytest.mark.slow
 

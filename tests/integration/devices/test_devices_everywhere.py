@@ -10,8 +10,8 @@ import psutil
 import pytest
 
 from ringcast import Device, Node, NodeConfig, props
-from tests.unit.runtime.isolation.applications import imported, result_of
 from tests.unit.runtime.places import new_cluster
+from tests.unit.runtime.workers.applications import imported, result_of
 
 pytestmark = pytest.mark.slow
 

@@ -15,7 +15,7 @@ import pytest
 from ringcast.runtime.cli import workers
 from ringcast.runtime.cli.systemd import Systemd
 from ringcast.system import signals
-from tests.unit.runtime.isolation.applications import until
+from tests.unit.runtime.workers.applications import until
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signal")
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.runtime.isolation.applications import imported, node_for, result_of, until
+from tests.unit.runtime.workers.applications import imported, node_for, result_of, until
 
 APPLICATION = """
 import os, pathlib, time

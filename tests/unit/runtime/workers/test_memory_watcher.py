@@ -14,8 +14,8 @@ import pytest
 from ringcast import Node
 from ringcast.system.memory_use import private_bytes
 from tests.job_paths import short_jobs
-from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, times_warned, until
 from tests.unit.runtime.isolation.devices import is_running
+from tests.unit.runtime.workers.applications import MIB, imported, node_for, result_of, times_warned, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these limits")
 

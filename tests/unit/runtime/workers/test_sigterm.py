@@ -19,8 +19,8 @@ from ringcast import Node, WorkerLost
 from ringcast.system import sigterm_guard
 from ringcast.system.sigterm_guard import SigtermCase
 from tests.job_paths import short_jobs
-from tests.unit.runtime.isolation.applications import imported, node_for, result_of, times_warned, until
 from tests.unit.runtime.isolation.devices import is_running
+from tests.unit.runtime.workers.applications import imported, node_for, result_of, times_warned, until
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no such signal")
 

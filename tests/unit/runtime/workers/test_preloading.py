@@ -17,8 +17,8 @@ import pytest
 from ringcast import ConfigError, NodeConfig, WorkerLost
 from ringcast.logger import recent_warnings
 from ringcast.runtime.workers.jobs import preloader
-from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, times_warned, until
 from tests.unit.runtime.isolation.devices import is_running
+from tests.unit.runtime.workers.applications import MIB, imported, node_for, result_of, times_warned, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux preloads")
 

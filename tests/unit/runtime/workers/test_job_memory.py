@@ -21,9 +21,9 @@ from ringcast.runtime.workers.jobs import job_workers, pool_memory
 from ringcast.system.hardware import memory_limit
 from ringcast.testing import cluster, simulated
 from tests.job_paths import short_jobs
-from tests.unit.runtime.isolation.applications import MIB, imported, node_for, result_of, times_warned, until
 from tests.unit.runtime.isolation.devices import is_running
 from tests.unit.runtime.places import new_cluster
+from tests.unit.runtime.workers.applications import MIB, imported, node_for, result_of, times_warned, until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has these limits")
 
