@@ -107,7 +107,9 @@ def plain(index: Any) -> None:
 @job(name="needed.waiting", placement=DISK)
 async def waiting() -> None:
     await asyncio.sleep(3)
-    index = await current_run().context.lookup(Index, "index")
+    run = current_run()
+    assert run is not None
+    index = await run.context.lookup(Index, "index")
     events.append(index and await index.add())
 
 
@@ -146,6 +148,10 @@ async def start_index(node: Node, kind: str) -> Any:
             if kind == "watcher":
                 await index.watch_shelf()
             return index
+
+
+async def ingest_on_disk(node: Node, index: Any, seconds: float = 3) -> int:
+    return await node.tasks(on=DISK).submit(ingest, index, seconds)
 
 
 async def start_machines(c: Cluster, others: int) -> None:
@@ -200,7 +206,7 @@ async def test_a_running_task_keeps_its_actor(submitter: int, kind: str) -> None
     async with cluster(0, hosts=[__name__]) as c:
         await start_machines(c, 1)
         index = await c.node(0).run(lambda node: start_index(node, kind))
-        running = asyncio.ensure_future(c.node(submitter).run(lambda node: node.tasks(on=DISK).submit(ingest, index)))
+        running = asyncio.ensure_future(c.node(submitter).run(lambda node: ingest_on_disk(node, index)))
         await asyncio.sleep(1)
         assert await seconds_to_leave(c) < 6
         assert await running == 2
@@ -224,7 +230,7 @@ async def test_a_kept_key_moves_when_another_host_joins() -> None:
     async with cluster(0, hosts=[__name__]) as c:
         await start_machines(c, 2)
         index = await c.node(0).run(lambda node: start_index(node, "stored key"))
-        running = asyncio.ensure_future(c.node(1).run(lambda node: node.tasks(on=DISK).submit(ingest, index, 15)))
+        running = asyncio.ensure_future(c.node(1).run(lambda node: ingest_on_disk(node, index, 15)))
         await asyncio.sleep(1)
         leaving = asyncio.ensure_future(c.leave(0))
         await asyncio.sleep(1)
