@@ -80,6 +80,9 @@ class CallRecovery:
             elif is_forwarded and link.is_unheard:
                 # The peer gave up this connection before it used it, and keeps its reply for the next one.
                 continue
+            elif is_forwarded and call.is_told and link.peer in self._host.members:
+                # The peer may answer on its next connection, and nobody waits. `forwarded_calls` ends a lost one.
+                continue
             elif failed >= TASKS_PER_SLICE and type(call) is OutstandingCall:
                 # Each failure wakes a task, so many plain asks fail in slices. A stream cannot wait like that: items
                 # from the next connection would reach its reader first.
