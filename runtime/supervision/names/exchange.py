@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CallError
@@ -41,6 +42,9 @@ NAMES_TIMEOUT = 1.0
 SEND_DELAY = 0.2
 """Seconds for which the news that nobody waits for is collected."""
 
+ENDS_MAX = 1000
+"""The most ends that a node remembers, for the news of a spawn that its end has overtaken."""
+
 SOURCES_MAX = 3
 """The most members that a new node asks for their index. It asks another if one is new itself."""
 
@@ -66,6 +70,8 @@ class NameExchange:
         self._incarnation: Identity | None = None
         self._unsent: dict[TakenName, bool] = {}
         """The changes that the other members may lack: True for a name that was taken, False for one that is free."""
+        self._ended: OrderedDict[TakenName, None] = OrderedDict()
+        """The names that were freed last, oldest first."""
         self._timer: asyncio.TimerHandle | None = None
         self._last_sends: dict[str, asyncio.Task[None]] = {}
         self._copies: dict[str, list[TakenName]] = {}
@@ -97,13 +103,13 @@ class NameExchange:
         """Take the name from a row that this node has come across, or drop it if the row says that it has ended."""
         if row.ended is not None:
             self.release(row)
-        elif self._is_listed(row) and self.index.add(entry := name_in(row)):
+        elif self._is_listed(row) and self._insert(entry := name_in(row)):
             self._supervision.namesakes.displace(entry)
             self._send_later(entry, is_taken=True)
 
     def release(self, row: RegistryRow) -> None:
         """Drop the name of an actor that has ended."""
-        if row.is_named and row.type_name in self.index.by_class and self.index.remove(entry := name_in(row)):
+        if row.is_named and row.type_name in self.index.by_class and self._remove(entry := name_in(row)):
             self._send_later(entry, is_taken=False)
             if any(entry.class_name in hosted for _, hosted in self._limited):
                 self._flush()  # a limited node cannot ask the registry, and so would go on refusing the key
@@ -118,8 +124,27 @@ class NameExchange:
 
     def _add(self, entry: TakenName) -> asyncio.Task[None] | None:
         """Add a name. If a keyed actor runs here under it, return the task that ends that."""
-        self.index.add(entry)
+        self._insert(entry)
         return self._supervision.namesakes.displace(entry)
+
+    def _insert(self, entry: TakenName) -> bool:
+        """Put a name into the index, and return whether it is new there."""
+        is_new = self.index.add(entry)
+        if is_new and entry in self._ended and self._host.ended is None:
+            # The news is late, or the actor has come back after a fence. The registry knows which.
+            self._host.background(self._drop_unless_alive(entry))
+        return is_new
+
+    async def _drop_unless_alive(self, entry: TakenName) -> None:
+        if not await self._supervision.namesakes.is_alive(entry):
+            self._send_later(entry, is_taken=False)  # this node may have passed the late news on
+
+    def _remove(self, entry: TakenName) -> bool:
+        """Take a name out of the index, and return whether it was there."""
+        self._ended[entry] = None
+        if len(self._ended) > ENDS_MAX:
+            self._ended.popitem(last=False)
+        return self.index.remove(entry)
 
     # ---- sending changes -------------------------------------------------------------------------
 
@@ -169,7 +194,7 @@ class NameExchange:
             if self._unsent.get(entry) is is_taken:
                 del self._unsent[entry]
             if not is_taken:
-                self.index.remove(entry)
+                self._remove(entry)
             elif (task := self._add(entry)) is not None:
                 displacing.append(task)
         if ends_copy:

@@ -31,7 +31,7 @@ from ringcast.runtime.supervision.names import exchange
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
 from ringcast.security.secret import Secret
-from ringcast.testing import Cluster, cluster, simulated
+from ringcast.testing import Cluster, Quality, cluster, simulated
 
 NAMES = [f"heater {number}" for number in range(8)]
 keyed_starts: list[str] = []
@@ -97,6 +97,16 @@ async def test_a_spawned_name_is_refused_at_once_on_every_node_until_its_actor_i
             await c.node(1).stop(heater)
             assert await c.ref(Heater, name).kind() == "keyed"
         await asyncio.sleep(2)
+        assert [list(node.node._parts.supervision.names.index) for node in c.nodes] == [[]] * 5
+
+
+@simulated
+async def test_a_name_is_forgotten_although_its_end_overtakes_the_news_of_its_spawn() -> None:
+    async with cluster(5) as c:
+        await c.degrade(0, 1, Quality(delay=0.3))
+        for name in NAMES:
+            await c.node(2).stop(await c.node(0).spawn(props(Heater, "spawned"), name))
+        await asyncio.sleep(5)
         assert [list(node.node._parts.supervision.names.index) for node in c.nodes] == [[]] * 5
 
 
