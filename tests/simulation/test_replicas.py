@@ -595,7 +595,8 @@ async def test_a_tree_that_outlives_all_its_records_is_whole_and_runs_once(survi
         node, names = c.node(survivor), [f"street{number}" for number in range(40)]
         streets = {name: await node.supervise(Street, name) for name in names}
         here = [name for name, street in streets.items() if c.owner(street) is node]
-        rooms = [await node.spawn(props(Room), name=f"lone{number}", on=LeastLoaded()) for number in range(30)]
+        # So many that the survivor gets some, even if the ring has given it more trees than the others.
+        rooms = [await node.spawn(props(Room), name=f"lone{number}", on=LeastLoaded()) for number in range(90)]
         kept = {number: room for number, room in enumerate(rooms) if c.owner(room) is node and await room.visit()}
         for other in c.running:
             if other is not node:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, CallError, DurableActor, Node, using
+from ringcast import Actor, CallError, DurableActor, Node, NodeConfig, using
 from ringcast.testing import Cluster, ClusterNode, Quality, cluster, run, simulated
 
 KEYS = range(16)
@@ -199,7 +199,8 @@ async def test_that_reply_is_sent_again_if_its_caller_never_used_the_connection(
 @pytest.mark.parametrize(("seconds", "is_cancelled"), [(2, False), (30, True)])
 @simulated
 async def test_a_moving_turn_gets_back_the_time_of_a_blocked_loop(seconds: float, is_cancelled: bool) -> None:
-    async with cluster(1, hosts=[__name__]) as c:
+    # With so short a drain, the blocked loop outlasts all the time that a moving call has.
+    async with cluster(1, hosts=[__name__], config=NodeConfig(drain_timeout=1)) as c:
         calls = [using(c.ref(Book, key), timeout=60).take(0, seconds) for key in KEYS]
         outcomes = asyncio.gather(*calls, return_exceptions=True)
         await asyncio.sleep(0.1)

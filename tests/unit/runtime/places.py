@@ -57,6 +57,7 @@ async def a_place(where: str, **config: Any) -> AsyncIterator[Place]:
             cluster=cluster, discovery=[seeds], bootstrap="join", hosts=[], config=NodeConfig(**config)
         ) as caller:
             await caller.wait_for_members(2, 30)
+            await caller._parts.supervision.names.wait_for_copy()  # or tests would count that request as theirs
             yield Place(caller, owner)
 
 

@@ -323,6 +323,8 @@ async def test_load_tracking_starts_at_half_the_timeout_without_refusing() -> No
     async with a_place(REMOTE) as place:
         busy = using(place.node.ref(Busy, "b"), timeout=8.0)
         deadlines = place.node._router.deadlines  # pyright: ignore[reportPrivateUsage]
+        await busy.note(-1)
+        route_of(busy).hide_credit()  # only a call that passes the route's queue records its timeout
         first = submit(busy.wait, "gate")
         await gates.entered("gate")
         [call] = place.node._router.calls.values()  # pyright: ignore[reportPrivateUsage]

@@ -35,7 +35,8 @@ async def test_fences_grow_through_deployments_and_power_cuts() -> None:
     async def take() -> None:
         fences.append(await c.ref(Reporter, 1).fence())
 
-    async with cluster(3, store=None) as c:
+    # A durable class of another test would open the default store, whose thread is not simulated.
+    async with cluster(3, store=None, hosts=[__name__]) as c:
         await take()
         for node in c.nodes:  # no member is left that has heard of a claim
             await c.leave(node)
