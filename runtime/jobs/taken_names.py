@@ -35,7 +35,7 @@ def claim_name(name: str, function: Callable[..., Any]) -> None:
     if not inspect.isfunction(function):
         return
     namespace = function.__globals__
-    new = _NameHolder(function.__name__, function.__module__, function.__code__.co_filename, namespace.get("__spec__"))
+    new = _NameHolder(function.__name__, function.__module__, inspect.getfile(function), namespace.get("__spec__"))
     old = _holders.get(name, new)
     is_same_execution = (old.module, old.file) == (new.module, new.file) and old.spec is new.spec
     if is_same_execution and old.function != new.function and old.function in namespace:

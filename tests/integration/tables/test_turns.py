@@ -144,9 +144,11 @@ async def test_rows_state_replies_items_and_messages_are_one_commit(library: str
         assert await using(ledger, idempotency_key="one").book(1) == 1
         assert await using(ledger, idempotency_key="one").book(1) == 1
         writers = await database.connection.fetch(
-            """SELECT xmin::text FROM entries WHERE actor = 'ann' UNION SELECT xmin::text FROM ringcast_reply"""
+            """SELECT xmin::text FROM entries WHERE actor = 'ann'
+            UNION SELECT xmin::text FROM ringcast_reply WHERE id LIKE '%"ann"%'"""
         )
         assert len(writers) == 1
+        assert await database.connection.fetchval("""SELECT count(*) FROM ringcast_reply WHERE id LIKE '%"ann"%'""")
         with pytest.raises(LookupError):
             await ledger.book(2)
         await ledger.book_in_a_step(3)

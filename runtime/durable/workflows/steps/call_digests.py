@@ -26,6 +26,8 @@ from pathlib import PurePath
 from typing import Any, cast
 from uuid import UUID
 
+from ringcast.interpreter.code_objects import positional_parameters
+
 from .....actors.job_target import JobTarget
 from .....actors.ref import ActorRef
 from ....codec.registered import registered
@@ -85,8 +87,7 @@ def _name_of(target: StepTarget) -> str:
 
 def _as_positional(call: partial[Any]) -> list[Any]:
     """Return the arguments of a call in the order of the parameters, however each of them is passed."""
-    code = getattr(call.func, "__code__", None)
-    parameters: tuple[str, ...] = () if code is None else code.co_varnames[: code.co_argcount]
+    parameters = positional_parameters(call.func)
     keywords = call.keywords
     names = [name for name in parameters if name in keywords]
     names += sorted(keywords.keys() - parameters)

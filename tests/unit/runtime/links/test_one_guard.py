@@ -149,7 +149,6 @@ RUN_COMMANDS = {
 }
 RPC_METHODS = {
     "query_for": "find",
-    "query": "it names no caller: see durable/test_queries_of_clients.py",
     "open_handlers": "a client's lookup: see supervision/spawning/test_lookup.py",
     "erase": "erase",
     "deliver": "a sent message: see durable/test_send.py",
