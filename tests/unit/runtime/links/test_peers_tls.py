@@ -97,6 +97,9 @@ async def test_the_dialler_says_why_the_other_refused_it() -> None:
     """The hellos check facts that TLS cannot, such as the incarnation."""
     async with a_place(REMOTE) as place:
         place.owner._parts.peers.handshake._node_id = "renamed"
+        to_owner = link(place.node, place.owner)
+        assert to_owner.connection is not None
+        to_owner.drop(to_owner.connection, "the next call is to dial")
         error: BaseException | None = None
         for _ in range(20):  # a busy machine may need more than one call's time to dial
             error = await raised(using(place.node.ref(Echo, 1), timeout=0.5).say(1))
