@@ -189,6 +189,7 @@ def main() -> None:
         discovery=[ringcast.Seeds(seeds)] if seeds else [],
         secret="secret",
         store="sqlite:///store.db",
+        hosts=[__name__],  # so it has its share of the keys as soon as it is a member
         config=ringcast.NodeConfig(profile="lan", drain_timeout=TIMEOUT, job_workers=8),
     )
 
