@@ -67,7 +67,7 @@ class Room(Actor, expose=True):
         return line
 
 @job
-def follow_up():
+async def follow_up():
     return "followed"
 
 @job
