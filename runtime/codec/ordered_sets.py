@@ -149,7 +149,7 @@ class StoredOrderSet(_StoredOrder, set[Any]):
         order = list(self)
         items = set(order)
         new: Any = set.__new__
-        fill: Any = set.update
+        fill = set[object].update
 
         def copy() -> StoredOrderSet:
             made: StoredOrderSet = new(StoredOrderSet)
