@@ -40,6 +40,7 @@ from ringcast.discovery.messages.effects import (
     Record,
     SelfFence,
     Send,
+    SendDirect,
     SendUdp,
     Warn,
 )
@@ -145,6 +146,7 @@ class Network:
     """
 
     def __init__(self, seed: int) -> None:
+        self.can_host = False
         self.rng = random.Random(seed)
         self.now = 1000.0
         self.hosts: dict[str, Host] = {}
@@ -185,6 +187,7 @@ class Network:
             incarnation = max(incarnation, found.incarnation + 1)
             disk.record = replace(found, incarnation=incarnation)
         me = real(Member(node_id, address_of(name), incarnation=incarnation, key=disk.key, has_record=has_disk))
+        me = replace(me, hosts_by_value=self.can_host)
         participant = Participant(
             me,
             LOCAL,
@@ -300,6 +303,9 @@ class Network:
                             self._carry(host, address, data, by_tcp=False)
                 case Send(address, message, claims):
                     data = self._packed(MembershipPacket(host.participant.sender, message, claims))
+                    self._carry(host, address, data, by_tcp=True)
+                case SendDirect(address, message):
+                    data = self._packed(MembershipPacket(host.participant.sender, message))
                     self._carry(host, address, data, by_tcp=True)
                 case Check(address):
                     self._dial(host, address)
@@ -738,6 +744,7 @@ def test_two_halves_of_one_size_both_stop_and_continue_in_the_same_view(seed: in
 @given(seed=seeds, sizes=st.tuples(st.integers(1, 3), st.integers(1, 3)))
 def test_clusters_that_meet_later_become_one_and_the_larger_does_not_move(seed: int, sizes: tuple[int, int]) -> None:
     network = Network(seed)
+    network.can_host = True  # In a merge, only members that can have actors count.
     halves = [[f"{side}{i}" for i in range(size)] for side, size in zip("ab", sizes, strict=True)]
     for half in halves:
         for name in half:
