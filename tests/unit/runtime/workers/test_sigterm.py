@@ -275,15 +275,16 @@ async def test_an_isolated_object_finds_the_default_action_and_goes_on_after_res
     assert await station.pid() == pid
 
 
+# ---- one process ----
+
+
 @pytest.mark.slow
-async def test_a_task_still_dies_at_once(worker: Worker) -> None:
+async def test_a_signal_for_a_tasks_process_alone_ends_it(worker: Worker) -> None:
     result = asyncio.ensure_future(worker.node.tasks(retries=0).submit(worker.app.task))
-    await terminate(await worker.pids())
+    _, pid = await worker.pids()
+    await terminate([pid])
     with pytest.raises(WorkerLost, match="SIGTERM"):
         await result
-
-
-# ---- one process ----
 
 
 @pytest.mark.slow

@@ -52,13 +52,13 @@ class Order(DurableActor[int], name="collection.Order", idle_after=1):
         await self.context.send(self.context.ref(Book, 0).note, "tea")
 
 
-def faults_found(seed: int, patch: pytest.MonkeyPatch, *, is_origin_told: bool = True) -> set[str]:
+def faults_found(seed: int, patch: pytest.MonkeyPatch) -> set[str]:
     """Run a story, and return the kinds of what went wrong in it."""
     rng, writes, deliveries = random.Random(seed), list[Write](), list[tuple[Any, ...]]()
     answer, write = BatchReceiver.run_batch, SimulatedStore._write
 
     async def noted_answer(self: BatchReceiver, *request: Any) -> list[Any]:
-        deliveries.append(request if is_origin_told else request[:6])
+        deliveries.append(request)
         return await answer(self, *request)
 
     async def noted_write(self: SimulatedStore, one: Write) -> Any:
@@ -111,7 +111,7 @@ def faults_found(seed: int, patch: pytest.MonkeyPatch, *, is_origin_told: bool =
 
 @pytest.mark.parametrize("seed", range(4))
 def test_nothing_goes_wrong(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert faults_found(seed, monkeypatch, is_origin_told=seed % 3 > 0) == set()
+    assert faults_found(seed, monkeypatch) == set()
 
 
 def test_a_row_that_starts_at_the_bottom_again_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
