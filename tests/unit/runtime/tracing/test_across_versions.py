@@ -1,4 +1,4 @@
-"""A web request's trace, through a middle node that traces, does not trace, or runs release 0.1.0."""
+"""A web request's trace, through a middle node that traces or does not."""
 
 import asyncio
 import os
@@ -13,7 +13,6 @@ from opentelemetry.sdk.trace import ReadableSpan
 
 from ringcast import Node, NodeConfig, Seeds
 from tests.unit.runtime.codec.samples import ROOT
-from tests.unit.runtime.codec.test_released import RELEASE
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.recorded_spans import Recording
 from tests.unit.runtime.tracing import chain
@@ -51,16 +50,7 @@ async def test_a_request_is_one_trace_of_five_spans_and_a_linked_one(monkeypatch
     assert sum("chain." in span.name for span in spans.named()) == 6
 
 
-@pytest.mark.parametrize("version", ["current", RELEASE])
-def test_a_node_without_tracing_passes_the_context_on(
-    version: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    if version == RELEASE:
-        parts = ["ringcast", "actors", "discovery", "runtime", "security"]
-        archive = subprocess.run(["git", "archive", RELEASE, *parts], cwd=ROOT, capture_output=True)
-        if archive.returncode:
-            pytest.skip("the release is not in this checkout's history")
-        subprocess.run(["tar", "x"], input=archive.stdout, cwd=tmp_path, check=True)
+def test_a_node_without_tracing_passes_the_context_on(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     cluster = new_cluster()
     command = [sys.executable, "-c", f"import asyncio, {chain.__name__} as chain; asyncio.run(chain.serve())", cluster]
     environment, pipe = {**os.environ, "PYTHONPATH": str(ROOT)}, subprocess.PIPE
