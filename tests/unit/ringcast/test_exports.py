@@ -26,6 +26,7 @@ PUBLIC = ("ringcast", *ADAPTERS, *(f"ringcast.{name}" for name in "errors http s
 
 HANDED_OUT = {
     "ActorRef",
+    "BlockingClient",
     "Call",
     "Context",
     "GatewayApp",

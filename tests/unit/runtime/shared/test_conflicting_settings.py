@@ -32,8 +32,8 @@ async def enter(node: Node, limit: int, period: float) -> None:
         pass
 
 
-def warned_of(c: Cluster, field: str) -> list[str]:
-    return [entry.values[field] for entry in c.sim.log if entry.level == "warning" and field in entry.values]
+def logged(c: Cluster, field: str) -> list[str]:
+    return [entry.values[field] for entry in c.sim.log if field in entry.values]
 
 
 @simulated
@@ -125,14 +125,14 @@ async def test_one_name_serves_a_live_topic_and_a_kept_one() -> None:
 async def test_a_release_changes_the_period_of_a_limiter_while_old_nodes_use_it() -> None:
     async with cluster(2, hosts=[]) as c:
         await on(c.node(0), enter, 100, 3600.0)
-        assert warned_of(c, "limiter") == []
+        assert logged(c, "limiter") == []
         for number in (1, 0, 1, 1):
             await on(c.node(number), enter, *((5, 60.0) if number else (100, 3600.0)))
         with pytest.raises(TimeoutError):
             await on(c.node(1), enter, 5, 60.0)
         await asyncio.sleep(62)
         await on(c.node(1), enter, 5, 60.0)
-        assert warned_of(c, "limiter") == ["smtp"]
+        assert logged(c, "limiter") == ["smtp"]
 
 
 @simulated

@@ -224,7 +224,7 @@ async def test_a_server_that_loses_saves_is_refused_unless_that_is_accepted(
 
 
 def lone_node() -> Node:
-    return Node(discovery=[])
+    return Node(discovery=[], hosts=[])
 
 
 def test_the_risk_of_a_failover_is_reported_if_there_is_a_replica() -> None:

@@ -27,6 +27,12 @@ def family(
     return made
 
 
+def test_a_new_restart_policy_adds_no_child() -> None:
+    children = family(OneForOne(), "a")
+    children.set_restart("gone", PERMANENT)
+    assert list(children._records) == ["a"]
+
+
 # ---- attributing errors ---------------------------------------------------------------------------
 
 
