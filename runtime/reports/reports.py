@@ -27,6 +27,7 @@ from ...actors.actor import imported_types
 from ...actors.job_target import has_schedule, is_job_class
 from ...actors.placement import rules_of
 from ...discovery.features import EVEN_LOADS
+from ...discovery.host_name import host_of
 from ...discovery.partitions.serving_hosts import prefer_serving
 from ...discovery.partitions.weights import USUAL_WEIGHT, weight_of
 from ..routing.node_calls import SYSTEM
@@ -233,6 +234,8 @@ class Reports:
                 "leaving": member.leaving,
                 "started_ms": member.started_ms,
             }
+            if host := host_of(member):
+                row["host"] = host
             if member.id not in preferred:
                 row["is_script"] = True
             if EVEN_LOADS in member.features:
