@@ -23,6 +23,13 @@ if TYPE_CHECKING:
 UNAWAITED = 1.0
 """Seconds after which the exception of a task is logged, unless something has retrieved it."""
 
+_LOOKS = 16
+"""Into how many timers that wait is split. An exception can need several iterations of the loop to reach the code that
+retrieves it, as through `asyncio.wait`. With one timer, a blocked loop would use up the wait in a single iteration."""
+
+_FailedTask = Callable[[], "asyncio.Task[Any] | None"]
+"""Returns the task, or None once it has been collected."""
+
 
 class StepWatch(Protocol):
     """Watches one step of a task for changes to a durable state."""
@@ -116,7 +123,7 @@ class GuardedCoroutine(Coroutine[Any, Any, Any], Generator[Any, Any, Any]):
         task = asyncio.current_task()
         if task is not None:
             failed = (lambda: task) if self._keeps_failed_task else weakref.ref(task)
-            task.get_loop().call_later(UNAWAITED, _log_if_unawaited, self._cell, failed, context=contextvars.Context())
+            _look_later(task, self._cell, failed, _LOOKS)
 
 
 def _as_group(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
@@ -128,10 +135,19 @@ def _as_group(error: SystemExit) -> BaseExceptionGroup[SystemExit]:
     )
 
 
-def _log_if_unawaited(cell: Cell, failed: Callable[[], asyncio.Task[Any] | None]) -> None:
+def _look_later(task: asyncio.Task[Any], cell: Cell, failed: _FailedTask, looks: int) -> None:
+    delay = UNAWAITED / _LOOKS
+    task.get_loop().call_later(delay, _log_if_unawaited, cell, failed, looks, context=contextvars.Context())
+
+
+def _log_if_unawaited(cell: Cell, failed: _FailedTask, looks: int) -> None:
     """Log the exception of a task that nothing has awaited. If the task has been collected, asyncio has done so."""
     task = failed()
-    if task is not None and has_unretrieved_exception(task):
+    if task is None or not has_unretrieved_exception(task):
+        return
+    if looks > 1:
+        _look_later(task, cell, failed, looks - 1)
+    else:
         cell.host.log.error(
             "a task of an actor failed, and nothing awaits it", actor=cell.name, exc_info=task.exception()
         )

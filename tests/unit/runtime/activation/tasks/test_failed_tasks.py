@@ -1,6 +1,7 @@
 """A task that an actor keeps but never awaits must not fail in silence."""
 
 import asyncio
+import time
 
 import pytest
 from structlog.testing import capture_logs
@@ -27,6 +28,23 @@ async def test_only_a_failure_that_nothing_awaits_is_logged(here: Place, monkeyp
         await here.node.ref(Starter, "a").begin()
         await eventually(lambda: any("nothing awaits it" in entry["event"] for entry in logs))
     assert [str(entry["exc_info"]) for entry in logs if "nothing awaits it" in entry["event"]] == ["forgotten"]
+
+
+class Waiter(Actor):
+    async def wait(self) -> str:
+        task = asyncio.create_task(fail("retrieved late"))
+        asyncio.get_running_loop().call_soon(time.sleep, 0.05)  # in the iteration in which the task fails
+        await asyncio.wait([task])
+        return str(task.exception())
+
+
+async def test_a_blocked_loop_does_not_make_an_awaited_failure_look_forgotten(
+    here: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(guarded_coroutine, "UNAWAITED", 0.01)
+    with capture_logs() as logs:
+        assert await here.node.ref(Waiter, "a").wait() == "retrieved late"
+    assert not [entry for entry in logs if "nothing awaits it" in entry["event"]]
 
 
 class Forgetful(DurableActor[int], name="unawaited.Forgetful"):
