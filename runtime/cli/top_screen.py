@@ -46,6 +46,7 @@ def _usage(heading: str, kind: str) -> tuple[Column, ...]:
 TABLES: Mapping[str, tuple[Column, ...]] = {
     "nodes": (
         Column("node", "id", str),
+        Column("host", "host", lambda host: host),
         Column("address", "address", str),
         Column("state", "state", state_cell),
         Column("up", "up_s", _seconds),
@@ -88,7 +89,7 @@ TABLES: Mapping[str, tuple[Column, ...]] = {
 }
 """The columns for each list of the overview."""
 
-OPTIONAL = ("up", "failures", "address", "on node", "median", "ended")
+OPTIONAL = ("up", "failures", "address", "host", "on node", "median", "ended")
 PAGES = {
     "n": ("nodes",),
     "c": ("nodes", "classes"),

@@ -13,6 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import reprlib
+import socket
 import traceback
 from collections.abc import Callable, Iterator, Sequence
 from types import TracebackType
@@ -21,6 +22,7 @@ from typing import Any, Protocol, cast
 from ringcast.errors import CallError, CodecError, RemoteError, RingcastError
 from ringcast.interpreter.frames import skip_modules
 
+from ...discovery.host_name import with_host
 from .decoder import Decoder
 from .django_errors import MESSAGE_ATTRIBUTES, restore_messages
 from .error_parts import CAUSE, REMOTE_HEADING, RESTORED, EditedError, bare_parts, has_custom_reduce, own_notes
@@ -65,7 +67,7 @@ def error_to_wire(error: BaseException, node: str, codec: Serializer, *, has_tra
 
     Args:
         error: The handler's exception.
-        node: This node's id, for the traceback's heading.
+        node: This node's id, which the traceback's heading shows with the host name.
         codec: Packs the exception separately, so that the frame decodes even if the exception does not.
         has_traceback: Whether to include the causes and the traceback, which takes a millisecond or more to format.
     """
@@ -214,14 +216,15 @@ def text_of(value: object, show: Callable[[object], str] = str) -> str:
 
 
 def _traceback(error: BaseException, node: str) -> str:
+    heading = f"{REMOTE_HEADING}{with_host(node, socket.gethostname())}:"
     if isinstance(error, CallError) and not (error.__traceback__ or error.__cause__ or error.__context__):
         # The error was never raised. An overloaded node creates many of these, so skip the costly formatting.
-        return f"{REMOTE_HEADING}{node}:\n{type(error).__module__}.{type(error).__qualname__}: {text_of(error)}\n"
+        return f"{heading}\n{type(error).__module__}.{type(error).__qualname__}: {text_of(error)}\n"
     try:
         text = "".join(traceback.format_exception(type(error), error, _skip_runtime_frames(error.__traceback__)))
     except Exception as failed:
         text = f"<its traceback cannot be printed: {type(failed).__name__}>\n"
-    return f"{REMOTE_HEADING}{node}:\n{text}"
+    return f"{heading}\n{text}"
 
 
 def _skip_runtime_frames(raised: TracebackType | None) -> TracebackType | None:

@@ -126,6 +126,7 @@ const TABLES = {
     columns: [
       text("node", "address", (address, node) =>
         [code(node.id), " ", el("code", { class: "soft" }, address), node.reason && soft(node.reason)]),
+      short("host", "host", (host) => host ?? ""),
       short("state", "state", state),
       number("up for", "up_s", duration),
       short("share of keys", "share", reported(bar)),

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from ...actors.ref import display
+from ...discovery.host_name import with_host
 from .cluster import ReportSource, ask_all
 from .detail import unknown
 from .errors import NoAnswerError, RefusedError
@@ -22,6 +23,8 @@ _ABSENT = ("unknown", "inactive", "absent")
 class Why(ActorDetail):
     """An actor's description, with the actors behind it and the text to show."""
 
+    host: str | None
+    """The host name of its node's machine."""
     chain: list[ActorDetail]
     """The actor that it waits for, the one that this one waits for, and so on."""
     silent: dict[str, str]
@@ -39,7 +42,8 @@ async def explain(cluster: ReportSource, name: str) -> Why:
         NoAnswerError: If no node answers, or (`RefusedError`) the class is unknown or ambiguous.
     """
     class_name, keys = parse_actor(name)
-    search = _Search(cluster, await cluster.roster())
+    members = await cluster.roster()
+    search = _Search(cluster, members)
     found = await search.find(display(class_name, keys[0]))
     for key in keys[1:]:
         if found["state"] not in (*_ABSENT, "nowhere"):
@@ -59,10 +63,14 @@ async def explain(cluster: ReportSource, name: str) -> Why:
     last = path[-1]
     missing = search.failed if last["state"] == "unknown" else {}
     silent = {node: str(error) for node, error in missing.items() if last["node"] in (None, node)}
-    lines = [*_lines(path), *(["no answer", f"node {node}: {why}"] for node, why in silent.items())]
+    hosts = {member["id"]: member.get("host") for member in members}
+    lines = list(_lines(path, hosts))
+    lines += [["no answer", f"node {with_host(node, hosts.get(node))}: {why}"] for node, why in silent.items()]
     if found["state"] == "inactive":
         lines.append(["if spawned", "name it by its path, as `ringcast tree` shows it"])
-    return {**found, "chain": path[1:], "silent": silent, "headline": _headline(found), "lines": lines}
+    host = hosts.get(found["node"] or "")
+    headline = _headline(found, host)
+    return {**found, "host": host, "chain": path[1:], "silent": silent, "headline": headline, "lines": lines}
 
 
 class _Search:
@@ -100,9 +108,9 @@ class _Search:
         return {**best, "node": best["node"] or hint}
 
 
-def _headline(found: ActorDetail) -> str:
+def _headline(found: ActorDetail, host: str | None) -> str:
     name = found["actor"]
-    place = f"node {found['node']} ({found['address']})"
+    place = f"node {with_host(str(found['node']), host)} ({found['address']})"
     match found["state"]:
         case "absent":
             return f"{name} does not exist"
@@ -127,7 +135,7 @@ def _since(since: float | None) -> str:
     )
 
 
-def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
+def _lines(path: list[ActorDetail], hosts: Mapping[str, str | None]) -> Iterator[list[str]]:
     found = path[0]
     if found["why_there"]:
         yield ["why there" if found["node"] else "why", found["why_there"]]
@@ -143,7 +151,7 @@ def _lines(path: list[ActorDetail]) -> Iterator[list[str]]:
         yield ["process", _process(process)]
     for at, waiter in enumerate(path):
         if waiter["waits_for"]:
-            text = _wait(waiter["waits_for"], path[at + 1] if at + 1 < len(path) else None)
+            text = _wait(waiter["waits_for"], path[at + 1] if at + 1 < len(path) else None, hosts)
             if any(waiter["waits_for"][0]["actor"] == earlier["actor"] for earlier in path[: at + 1]):
                 text += ": these actors wait for each other"
             yield ["and that for" if at else "waits for", text]
@@ -189,11 +197,11 @@ def _process(process: ProcessRow) -> str:
     return ", ".join(parts)
 
 
-def _wait(calls: list[Awaited], target: ActorDetail | None) -> str:
+def _wait(calls: list[Awaited], target: ActorDetail | None, hosts: Mapping[str, str | None]) -> str:
     call = calls[0]
     text = f"{call['actor']}.{call['method']}"
     if node := call["node"] if target is None else target["node"]:
-        text += f" on node {node}"
+        text += f" on node {with_host(node, hosts.get(node))}"
     if target is not None:
         if target["state"] == "nowhere":
             text += f", which has no node: {target['why_there']}"

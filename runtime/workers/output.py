@@ -33,7 +33,7 @@ LINE_BYTES = 1 << 16
 """A longer line is broken, and a longer text in a record is cut."""
 
 _PREFIX_BYTES = 32
-"""What is counted for the node's id, which the submitter prints in front of each line."""
+"""What is counted for the node's name, which the submitter prints in front of each line."""
 
 _JSON_TYPES = (str, int, float, bool, type(None))
 _PROBE_LEVEL = -7191

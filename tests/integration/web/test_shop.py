@@ -2,6 +2,7 @@
 
 import json
 import re
+import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -178,7 +179,9 @@ def check_command_and_losses(page: Page, nodes: list[Started], commands: Command
         expect(page.locator(where)).to_contain_text(text)
     assert page.evaluate("document.cookie") == ""
     nodes[0]["process"].kill()
-    expect(page.locator("#todo")).to_contain_text(f"Node {nodes[0]['node']} ({nodes[0]['address']})")
+    expect(page.locator("#todo")).to_contain_text(
+        f"Node {nodes[0]['node']} on {socket.gethostname()} ({nodes[0]['address']})"
+    )
     dashboard["process"].terminate()
     assert dashboard["process"].wait(LIMIT) == 0
     expect(page.locator("#notice")).to_contain_text("connection is lost")

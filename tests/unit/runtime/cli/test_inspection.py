@@ -9,6 +9,7 @@ import re
 import select
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import termios
@@ -103,7 +104,7 @@ async def screen(node: Node, command: str, code: int = 0) -> str:
 
 async def test_status_says_what_needs_attention(office: Node) -> None:
     text = await screen(office, "status", 1)
-    assert f"{office.id} {office.address} yes" in text
+    assert f"{office.id} {socket.gethostname()} {office.address} yes" in text
     assert "! office:Mailer[1] keeps failing: ConnectionError: the mail server is down" in text
     assert "! 61 messages wait for office:Clerk['long']" in text
 
@@ -130,7 +131,7 @@ async def test_actors_are_counted_by_class_and_listed_by_node(office: Node) -> N
 
 async def test_why_names_the_bottleneck(office: Node) -> None:
     text = await screen(office, "why Clerk boss")
-    assert re.search(r"waits for office:Clerk\['long'\].work on node \w+, where 61 messages wait", text)
+    assert re.search(r"waits for office:Clerk\['long'\].work on node \w+ on \S+, where 61 messages wait", text)
     assert (await document(office, "why office:Mailer[1]"))["failure"] == "ConnectionError: the mail server is down"
     assert "has no node to run on" in await screen(office, "why Clerk trainer", 1)
 

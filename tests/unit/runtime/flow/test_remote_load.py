@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 import traceback
 from typing import Any, cast
@@ -384,7 +385,9 @@ def test_an_unraised_error_is_formatted_like_a_traceback() -> None:
 
     error = MailboxFull("full", certainty=NOT_SENT, place="here")
     text = error_to_wire(error, "n1", Packs())[2]  # type: ignore[arg-type]
-    assert text == "Remote traceback, from node n1:\n" + "".join(traceback.format_exception(error))
+    assert text == f"Remote traceback, from node n1 on {socket.gethostname()}:\n" + "".join(
+        traceback.format_exception(error)
+    )
 
 
 def test_many_runners_get_shorter_slices() -> None:

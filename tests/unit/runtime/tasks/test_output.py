@@ -8,6 +8,7 @@ import logging
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
@@ -50,7 +51,7 @@ def test_printed_lines_arrive_marked_before_the_result(
         os.write(2, b"not text: \xff")
 
     pool.submit(talk).result()
-    mark = f"[{far.node}]"
+    mark = f"[{far.node} on {socket.gethostname()}]"
     assert printed(capsys) == (f"{mark} één\n{mark} \n{mark} of a command\n", f"{mark} not text: \ufffd\n")
     pool.node.tasks(on=Local()).executor().submit(print, "as it is", end="").result()
     assert capsys.readouterr().out == "as it is"
@@ -72,7 +73,7 @@ def test_an_async_task_sends_its_own_lines_and_records_within_the_bound(
             print("x" * 999)
 
     _ = pool.submit(talk).result()
-    mark = f"[{far.node}]"
+    mark = f"[{far.node} on {socket.gethostname()}]"
     assert printed(capsys) == (f"{mark} one line\n", f"{mark} unfinished ?\n")
     assert [record.getMessage() for record in caplog.records if record.name == "shop.async"] == [f"{mark} 3 left"]
     _ = pool.submit(flood).result()
@@ -97,7 +98,7 @@ def test_records_pass_through_the_submitters_levels_and_handlers(
         for name, level in levels.items():
             caplog.set_level(level, name)
         pool.submit(log).result()
-        assert caplog.messages == [f"[{far.node}] {message}" for message in expected]
+        assert caplog.messages == [f"[{far.node} on {socket.gethostname()}] {message}" for message in expected]
     assert (vars(caplog.records[0])["order"], caplog.records[0].funcName) == (7, "log")
     assert "KeyError: 'lost'" in caplog.text
 
