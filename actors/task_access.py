@@ -23,6 +23,7 @@ class TaskKeywords(TypedDict, total=False):
     timeout: float | None
     retries: int
     retry_on: type[BaseException] | tuple[type[BaseException], ...]
+    priority: int
 
 
 class MapResults(Protocol[R]):

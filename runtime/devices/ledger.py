@@ -4,13 +4,14 @@ Invariant: on each device, the free share and the granted shares add up to one, 
 
 Shares are fractions of a device, so two nodes count rightly even if they declare its size in different units.
 
-Actors come first, then those who have no device yet, each in order of arrival. Room is set aside for such a claim while
-it waits, so that smaller ones cannot starve it.
+Actors come first, then higher priorities, then those who have no device yet, each in order of arrival. Room is set
+aside for such a claim while it waits, so that smaller ones cannot starve it.
 """
 
 from __future__ import annotations
 
 import json
+import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
@@ -36,6 +37,7 @@ class DeviceClaim:
         count: How many of those devices it needs.
         is_lasting: Whether it is an actor's, which makes way for nobody.
         devices: Those that it was granted; empty while it waits.
+        priority: That of the work for which it waits. None if a node of 0.11 has made the claim. Until 0.13.
     """
 
     name: str
@@ -46,6 +48,7 @@ class DeviceClaim:
     count: int
     is_lasting: bool
     devices: tuple[str, ...] = ()
+    priority: int | None = 0
 
     def encode(self) -> bytes:
         """Return the content of its file."""
@@ -59,9 +62,15 @@ class DeviceClaim:
             fields = json.loads(content)
             shares = tuple((device, Fraction(share)) for device, share in fields["shares"])
             head = fields["name"], fields["order"], fields["owner"], fields["who"]
-            return DeviceClaim(*head, shares, fields["count"], fields["is_lasting"], tuple(fields["devices"]))
+            devices = tuple(fields["devices"])
+            return DeviceClaim(*head, shares, fields["count"], fields["is_lasting"], devices, fields.get("priority"))
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"the claim of another process is damaged ({error!r}): stop that process") from None
+
+    @property
+    def rank(self) -> int:
+        """Its priority as a number."""
+        return self.priority or 0
 
     def fitting(self, room: Room) -> list[str]:
         """Return the devices on which its share is left; none if those are too few."""
@@ -134,21 +143,34 @@ class DeviceLedger:
     def waiting(self) -> list[DeviceClaim]:
         """Return the claims that wait, in the order in which they are served."""
         holding = {claim.owner for claim in self.claims.values() if claim.devices}
-        waiting = (claim for claim in self.claims.values() if not claim.devices)
-        return sorted(waiting, key=lambda claim: (not claim.is_lasting, claim.owner in holding, claim.order))
+        waiting = [claim for claim in self.claims.values() if not claim.devices]
+        # A node of 0.11 leaves a device to an earlier claim, which so must not leave it to that node. Until 0.13.
+        lowest = 0 if any(claim.priority is None for claim in waiting) else -math.inf
+
+        def place(claim: DeviceClaim) -> tuple[bool, float, bool, int]:
+            return not claim.is_lasting, -max(claim.rank, lowest), claim.owner in holding, claim.order
+
+        return sorted(waiting, key=place)
+
+    def devices_to_gain(self, claim: DeviceClaim) -> list[str]:
+        """Return the devices that a claim would fit on if the tasks and jobs of other owners made way."""
+        staying = (other for other in self.claims.values() if other.is_lasting or other.owner == claim.owner)
+        return claim.fitting(_room_beside(staying))
 
     def due_grants(self) -> list[DeviceClaim]:
         """Return the waiting claims that can be granted now, each with its devices. Their nodes `put` them."""
         free = self._free.copy()
         beside_actors = self.room_beside_actors()
         granted: list[DeviceClaim] = []
-        for claim in self.waiting():
+        waiting = self.waiting()
+        for claim in waiting:
             chosen = _tightest(claim, free)
             if chosen:
                 granted.append(replace(claim, devices=chosen))
             elif not self.has_device(claim.owner):
-                emptiest_first = sorted(claim.fitting(beside_actors), key=lambda device: -free[device])
-                chosen = tuple(emptiest_first[: claim.count])
+                chosen = _emptiest(claim.fitting(beside_actors), claim.count, free)
+            elif claim.rank > waiting[-1].rank:
+                chosen = _emptiest(self.devices_to_gain(claim), claim.count, free)
             claim.take_from(free, chosen)
             if claim.is_lasting:  # A later claim must not wait for room that this actor will keep.
                 claim.take_from(beside_actors, chosen)
@@ -182,6 +204,10 @@ def _room_beside(claims: Iterable[DeviceClaim]) -> Room:
     for claim in claims:
         claim.take_from(room, claim.devices)
     return room
+
+
+def _emptiest(devices: list[str], count: int, free: Room) -> tuple[str, ...]:
+    return tuple(sorted(devices, key=lambda device: -free[device])[:count])
 
 
 def _tightest(claim: DeviceClaim, free: Room) -> tuple[str, ...]:

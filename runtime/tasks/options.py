@@ -11,6 +11,7 @@ from typing import Any, TypeVar, Unpack, cast, overload
 
 from ringcast.errors import ConfigError
 
+from ...actors.concurrency import INTEGER_MAX
 from ...actors.messages import TIMEOUT_MAX, is_timeout
 from ...actors.placement import Device, Labels, Local, Ring
 from ...actors.task_access import TaskKeywords as TaskKeywords
@@ -35,6 +36,10 @@ OPTIONS: dict[str, tuple[Callable[[Any], bool], str]] = {
     "timeout": (lambda value: value is None or is_timeout(value), "seconds greater than 0, or None"),
     "retries": (lambda value: type(value) is int and value >= 0, "a whole number, at least 0"),
     "retry_on": (_are_errors, "an exception class, or a tuple of them"),
+    "priority": (
+        lambda value: type(value) is int and -INTEGER_MAX - 1 <= value <= INTEGER_MAX,
+        "a whole number that fits into 64 bits",
+    ),
     "keep": (lambda value: isinstance(value, bool), "True or False"),
 }
 """For each option, its check and what it takes."""

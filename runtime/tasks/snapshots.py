@@ -58,7 +58,7 @@ def tasks_without_node(backlog: Backlog, lent_slots: int) -> list[TasksWithoutNo
         reason = backlog.missing(lane.demand)
         if lent_slots and lane.demand.needs.slots:
             reason += f", while a Dask cluster holds {lent_slots} of the slots"
-        for function, (count, since) in lane.by_function.items():
+        for function, (count, since) in lane.functions().items():
             found.append({"function": function, "count": count, "age": now - since, "waits_for": reason})
     return sorted(found, key=lambda tasks: -tasks["age"])
 
@@ -86,7 +86,7 @@ def task_rows(
         return row
 
     for lane in submitter.backlog.lanes.values():
-        for function, (count, since) in lane.by_function.items():
+        for function, (count, since) in lane.functions().items():
             add(function, "waiting", node_id, count, since)
     for tasks in reversed(without_node):  # the reason of the oldest is written last
         add(tasks["function"], "waiting", node_id)["waits_for"] = tasks["waits_for"]

@@ -106,7 +106,8 @@ class Relay:
 
     def add(self, span: Span) -> None:
         """Queue tasks."""
-        self._queue += (span.part(index, index + 1) for index in range(len(span.payloads)))
+        for index in range(len(span.payloads)):
+            span.part(index, index + 1).enter(self._queue)
         self._advance()
 
     def cancel(self, receiver: OutcomeReceiver) -> None:
@@ -166,7 +167,7 @@ class Relay:
             # For all other failures, the member has already decided whether to retry.
             is_connection_lost = type(error) is Unreachable and not hasattr(error, "remote_traceback")
             if is_connection_lost and span.failures <= routine.options.retries:
-                self._queue.appendleft(span)
+                span.enter(self._queue, is_first=True)
             else:
                 span.fail(error)
         else:

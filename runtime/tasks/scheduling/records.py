@@ -5,7 +5,9 @@ A map of a million numbers creates no object per task: consecutive tasks share o
 
 from __future__ import annotations
 
+import bisect
 import copy
+from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
@@ -54,6 +56,7 @@ class TaskOptions(NamedTuple):
     keep: bool = False
     node: str | None = None
     group: Group | None = None
+    priority: int = 0
 
 
 @dataclass(slots=True)
@@ -163,6 +166,20 @@ class Span:
     was_sent: bool = False
     failed_on: tuple[str, ...] = ()
 
+    @property
+    def priority(self) -> int:
+        """The option ``priority`` of these tasks."""
+        return self.routine.options.priority
+
+    def enter(self, line: deque[Span], *, is_first: bool = False) -> None:
+        """Join a line that is ordered by priority: behind the tasks of the same priority, or in front of them."""
+        if is_first:
+            line.insert(bisect.bisect_left(line, -self.priority, key=_lateness), self)
+        elif not line or line[-1].priority >= self.priority:
+            line.append(self)
+        else:
+            line.insert(bisect.bisect_right(line, -self.priority, key=_lateness), self)
+
     def part(self, start: int, stop: int | None = None) -> Span:
         """Return a span of some of these tasks."""
         return Span(
@@ -189,3 +206,7 @@ class Span:
         """Fail the tasks. Each gets an exception of its own, to which a map adds the item's number."""
         errors = [error, *(copy.copy(error) for _ in self.payloads[1:])]
         self.receiver.deliver(self.index, list(map(Failed, errors)), ERROR_BYTES * len(errors))
+
+
+def _lateness(span: Span) -> int:
+    return -span.priority

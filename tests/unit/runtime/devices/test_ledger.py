@@ -24,10 +24,14 @@ class Machine:
     def _check(self, ledger: DeviceLedger) -> None:
         assert ledger.imbalance() is None
 
-    def ask(self, owner: str, size: int = 0, count: int = 1, *, is_lasting: bool = False) -> str:
+    def ask(
+        self, owner: str, size: int = 0, count: int = 1, *, is_lasting: bool = False, priority: int | None = 0
+    ) -> str:
         shares = tuple((name, Fraction(size or has, has)) for name, has in self.sizes.items() if has >= size)
         name = str(next(self._names))
-        self.ledger.put(DeviceClaim(name, self.ledger.next_order, owner, owner, shares, count, is_lasting))
+        self.ledger.put(
+            DeviceClaim(name, self.ledger.next_order, owner, owner, shares, count, is_lasting, (), priority)
+        )
         self.grant()
         return name
 
@@ -182,3 +186,32 @@ def test_no_member_meets_a_malformed_need(text: str) -> None:
 def test_an_idle_member_has_room_for_so_many(size: int, number: int, holders: int) -> None:
     labels = {DEVICES_LABEL: describe_devices({"gpu:0": 24, "gpu:1": 8, "camera:0": 100})}
     assert DeviceNeed("gpu", size, number).holders_in(labels) == holders
+
+
+def test_room_is_set_aside_for_a_further_device_of_a_higher_priority() -> None:
+    machine = Machine(a=24, b=24)
+    machine.ask("urgent", priority=1)
+    first, second = machine.ask("backlog", 12), machine.ask("backlog", 12)
+    further = machine.ask("urgent", priority=1)
+    machine.ask("backlog", 12)
+    assert machine.hold(first).must_make_way(machine.ledger, [], 0.0)
+    machine.end(first)
+    machine.end(second)
+    assert machine.devices(further) == ("b",)
+
+
+def test_nobody_makes_way_for_a_higher_priority_that_would_gain_nothing() -> None:
+    machine = Machine(a=24)
+    machine.ask("urgent", 16, priority=1)
+    small = machine.ask("backlog", 6)
+    machine.ask("urgent", 16, priority=1)
+    assert not machine.hold(small).must_make_way(machine.ledger, [], 0.0)
+
+
+@pytest.mark.parametrize(("priority", "first"), [(0, "later"), (None, "low")], ids=["this release", "0.11"])
+def test_a_low_priority_keeps_its_place_before_a_node_that_knows_none(priority: int | None, first: str) -> None:
+    machine = Machine(a=24)
+    machine.ask("holder")
+    machine.ask("low", priority=-1)
+    machine.ask("later", priority=priority)
+    assert machine.ledger.waiting()[0].owner == first
