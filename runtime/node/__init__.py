@@ -20,7 +20,8 @@ Options:
 
 Operators:
 
-* `control` serves the connections of commands. `node_requests`, `actor_requests` and `restart` carry them out.
+* `control` serves the connections of commands. `node_requests`, `actor_requests`, `restart` and `actor_stop` carry
+  them out.
   `host_lists` shortens the answer to ``status``.
 * `http_port` serves probes, metrics and the dashboard.
 

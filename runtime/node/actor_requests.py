@@ -40,6 +40,7 @@ AUDITED: Final = {
     "clear queue": "queue cleared",
     "restart": "actor restarted",
     "restart outcome": None,
+    "stop": "actor stopped",
 }
 """The requests about actors and their data, with the event that each leaves in the audit log if it succeeds."""
 
@@ -88,6 +89,8 @@ class ActorRequests:
                 return await self._restart(request, recorded)
             case "restart outcome":
                 return await self._restarts.outcome(request["actor"])
+            case "stop":
+                return await self._stop(request, recorded)
             case "queues" | "failed items" | "retry items" | "drop items" | "clear queue":
                 return await self._operate_on_queue(request, recorded)
             case "find states" | "export states":
@@ -114,6 +117,14 @@ class ActorRequests:
         with recorded(actor=request["actor"], force=is_forced):
             self._restarts.begin(request["actor"], is_forced=is_forced)
         return await self._restarts.outcome(request["actor"])
+
+    async def _stop(self, request: dict[str, Any], recorded: Audit) -> dict[str, Any]:
+        from .actor_stop import stop_actor
+
+        is_forced = bool(request.get("force"))
+        with recorded(actor=request["actor"], force=is_forced):
+            await stop_actor(self._reports, request["actor"], is_forced=is_forced)
+        return {}
 
     async def _operate_on_queue(self, request: dict[str, Any], recorded: Audit) -> dict[str, Any]:
         with recorded(queue=request.get("queue"), ids=_ids_in(request)) as results:

@@ -256,6 +256,11 @@ def restart(operator: Operator) -> None:
     assert operator.json(f"restart {DEVICE}", requests=math.inf)["restarted"]
 
 
+@case("stop")
+def stop(operator: Operator) -> None:
+    assert operator.json(f"stop {DEVICE}", requests=math.inf)["stopped"]
+
+
 @case("runs start")
 def start_a_scheduled_job(operator: Operator) -> None:
     assert len(operator.json("status", exits=UNHEALTHY)["schedules"]) == operator.size.schedules

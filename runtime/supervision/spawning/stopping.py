@@ -61,6 +61,10 @@ class ActorStopper:
         else:
             await self._stop_spawned(target, order, is_by_supervisor=supervisors_reason is not None)
 
+    async def deactivate(self, type_name: str, key: Any) -> None:
+        """Stop a keyed actor, for a caller that has no ref."""
+        await self._stop_keyed(type_name, key, rpc.STOP(type_name, key))
+
     async def _stop_spawned(self, ref: ActorRef, order: rpc.RpcRequest[bool | None], *, is_by_supervisor: bool) -> None:
         """Send the order to the actor's last known node, and follow the actor until some node has stopped it."""
         node = self._registry.known_host(ref)

@@ -127,6 +127,7 @@ ACTIONS = {
     "drop items": "queue drop numbers 1 --yes",
     "clear queue": "queue clear numbers --yes",
     "restart": "restart Account a",
+    "stop": "stop Account a",
     "delete state": "state delete Account a --yes",
     "erase state": "state erase Account a --yes",
 }

@@ -1,0 +1,39 @@
+"""Stops one actor as `Node.stop` does, for `ringcast stop`. Any member can, but only the actor's own can force it."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from ...actors.ref import is_spawned
+from ..reports.names import parse_actor
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+    from ..reports.reports import Reports
+
+POLL = 0.02
+
+
+async def stop_actor(reports: Reports, name: str, *, is_forced: bool) -> None:
+    """Stop the actor of this name, and wait until it has ended. If `is_forced`, its running turns are cancelled."""
+    wanted, (key, *_) = parse_actor(name)
+    actor_class = reports.actor_class(wanted)
+    supervision = reports.supervision
+    cell = actor_class.cells.get(key)
+    forcing = reports.host.background(_cancel_turns(cell)) if is_forced and cell is not None else None
+    try:
+        if is_spawned(key):
+            await supervision.stop(supervision.spawner.make_ref(actor_class, key))
+        else:
+            await supervision.stopper.deactivate(actor_class.name, key)
+    finally:
+        if forcing is not None:
+            forcing.cancel()
+
+
+async def _cancel_turns(cell: Cell) -> None:
+    """Cancel an actor's turns once the stop has reached it. Before that, it would begin its next message."""
+    while not cell.life.is_ending or cell.is_saving:  # noqa: ASYNC110  the cell has no event for this
+        await asyncio.sleep(POLL)
+    cell.host.cancel_overdue_turns(cell)
