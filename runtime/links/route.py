@@ -59,6 +59,7 @@ class Route:
         "tell_load",
         "version",
         "waiting",
+        "why_unplaced",
     )
 
     UNRESOLVED: Final = 0
@@ -76,6 +77,8 @@ class Route:
         self.credit = 0
         self.hidden_credit = 0
         self.blockers = 0
+        self.why_unplaced: str | None = None
+        """Why its spawned actor has no node, if that is known. It is only for errors."""
         self.waiting: deque[OutboundMessage] = NO_MESSAGES
         self.has_nested = False
         self.last_used = 0.0

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 from collections.abc import Set
 from typing import TYPE_CHECKING, Any
 
@@ -39,6 +40,12 @@ RETRY_DELAY = 0.005
 DRAIN_TIMEOUT = 1.0
 """Seconds that a sender waits for a former node. One that has fallen silent must not hold up a healthy actor."""
 
+REASON_INTERVAL = 0.5
+"""Seconds between the questions why the actors for which messages wait have no node."""
+
+REASONS_MAX = 20
+"""The most actors that are asked about each time. After the loss of a node, thousands may wait for a moment."""
+
 HeldMessage = tuple["PeerLink | None", Envelope, int, "str | None"]
 """A held message: its incoming link, envelope, hop count and idempotency key."""
 
@@ -53,7 +60,8 @@ class Locator:
         self._node_calls = node_calls
         self._registry = registry
         self._held: dict[tuple[str, Any], list[HeldMessage]] = {}
-        self._looked_up: set[tuple[str, Any]] = set()
+        self._looked_up: dict[tuple[str, Any], None] = {}
+        self._is_asking_for_reasons = False
         self._has_handed_over = False
         self._nowhere: PeerLink | None = None
         self._draining: dict[Route, bool] = {}
@@ -186,7 +194,7 @@ class Locator:
             )
             self._nowhere.down_reason = (
                 "no node has it now. It is being started, or its class was imported just now, "
-                "or it waits for a node that fits: `ringcast actors` shows whether it waits, and for which labels"
+                "or it waits for a node that fits: `ringcast actors` shows whether it waits, and for what"
             )
         return self._nowhere
 
@@ -194,8 +202,23 @@ class Locator:
         """Look up a route's destination in the background, then send its queued messages."""
         actor = route.actor_class.name, route.key
         if actor not in self._looked_up:
-            self._looked_up.add(actor)
+            self._looked_up[actor] = None
             self._host.background(self._look_up(route.actor_class, route.key))
+        if not self._is_asking_for_reasons:
+            self._is_asking_for_reasons = True
+            self._host.background(self._ask_for_reasons())
+
+    async def _ask_for_reasons(self) -> None:
+        """Keep `Route.why_unplaced` up to date while lookups are pending. A call that times out cannot wait for it."""
+        routes = self._routes
+        while self._looked_up:
+            await asyncio.sleep(REASON_INTERVAL)
+            called = (actor for actor in self._looked_up if any(route.waiting for route in routes.unresolved(*actor)))
+            for actor in list(itertools.islice(called, REASONS_MAX)):
+                why = await self._registry.why_unplaced(*actor)
+                for route in routes.unresolved(*actor):
+                    route.why_unplaced = why
+        self._is_asking_for_reasons = False
 
     async def _look_up(self, actor_class: HostedClass, key: Any) -> None:
         routes = self._routes
@@ -206,7 +229,9 @@ class Locator:
                 routes.fail_queued(route, error)
             return
         finally:
-            self._looked_up.discard((actor_class.name, key))
+            self._looked_up.pop((actor_class.name, key), None)
+            for route in routes.unresolved(actor_class.name, key):
+                route.why_unplaced = None
         if host is not None:
             routes.location_changed(actor_class.name, key)
             return

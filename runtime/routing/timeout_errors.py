@@ -31,9 +31,10 @@ def expired_in_queue(route: Route, message: Message, node_id: str) -> CallError:
         owner = node_id if link is None else link.peer
         return mailbox_full(route.name, message.name, owner, "waiting for room in the mailbox")
     node = None if link.peer in (NO_NODE, GATEWAY) else link.peer
+    advice = "" if link.peer == NO_NODE else ": run `ringcast doctor` to check the connection"
     return Unreachable(
-        f"{route.name}.{message.name} was not sent: {_why_unreachable(link, node)}; "
-        "the message waited for its whole time limit: run `ringcast doctor` to check the connection",
+        f"{route.name}.{message.name} was not sent: {_why_unreachable(route, link, node)}; "
+        f"the message waited for its whole time limit{advice}",
         certainty=NOT_SENT,
         actor=route.name,
         method=message.name,
@@ -41,12 +42,12 @@ def expired_in_queue(route: Route, message: Message, node_id: str) -> CallError:
     )
 
 
-def _why_unreachable(link: PeerLink, node: str | None) -> str:
+def _why_unreachable(route: Route, link: PeerLink, node: str | None) -> str:
     """Say why a link takes no messages. `node` is its peer, unless it is a placeholder or a client's link."""
     if link.is_up:
         return f"node {node}, which owns the actor, does not answer"
     if link.peer == NO_NODE:
-        return link.down_reason
+        return f"no node has it now: {route.why_unplaced}" if route.why_unplaced else link.down_reason
     if link.peer == GATEWAY:
         return f"no node of this client is connected ({link.down_reason})"
     return f"node {node}, which owns the actor, is not connected ({link.down_reason})"
