@@ -70,11 +70,7 @@ class Embedder(Actor, name="embeddings.Embedder", restart_on=(RuntimeError,)):
     """Restarts with a new model when its own has failed. A broken one would answer fastest, and get most calls."""
 
     async def on_start(self) -> None:
-        env = {
-            "CUDA_VISIBLE_DEVICES": str(self.context.replica),  # matters for a model that runs on a GPU
-            "ORT_DISABLE_TELEMETRY": "1",
-            "HF_HUB_DISABLE_TELEMETRY": "1",
-        }
+        env = {"ORT_DISABLE_TELEMETRY": "1", "HF_HUB_DISABLE_TELEMETRY": "1"}
         async with asyncio.timeout(600):  # call_timeout does not limit the download and the load
             self._model = await self.context.isolate(Model, call_timeout=30, env=env)
 
@@ -95,6 +91,7 @@ node = Node(cluster="embeddings-example")
 @asynccontextmanager
 async def lifespan(app: FastAPI) -> AsyncIterator[None]:
     async with node.lifespan(app):
+        # For a model on a GPU, declare the node's devices, and add on=Device("gpu").
         pool = await node.pool(props(Embedder), per_node=1, name="embedders")
         app.state.pool = pool
         app.state.embed = batched(pool.embed, size=32, concurrency=4)
