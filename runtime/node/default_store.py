@@ -14,6 +14,7 @@ from ringcast.errors import ConfigError
 from ringcast.security.private import user_data, usual_data
 from ringcast.system.mounts import Mount, mount_of
 
+from ..durable.access.borrowing.lenders import no_store_error
 from ..stores import Store
 
 _PLATFORMS = (
@@ -63,14 +64,11 @@ class DefaultStore:
     cluster: str
     is_local: bool
 
-    def __call__(self) -> Store:
-        """Return the store, or raise `ConfigError` if the node has no default."""
+    def __call__(self, node: str = "this node") -> Store:
+        """Return the store, or raise `ConfigError` if `node` has no default. Only a limited one then asks for it."""
         if not self.is_local:
-            raise ConfigError(
-                "a durable actor needs a store, and a node that listens on a network address has no default: give all "
-                "nodes the same one with Node(store=…) or RINGCAST_STORE. Several machines can share postgresql://… "
-                "and redis://… (which may lose acknowledged state in a crash); nodes of one machine sqlite:///path"
-            )
+            why = "a limited node cannot borrow one. Host that class on a node with the cluster's secret"
+            raise no_store_error(node, why)
         from ..stores.sqlite.store import SQLiteStore
 
         return SQLiteStore(self._file())

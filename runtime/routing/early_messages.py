@@ -3,6 +3,9 @@
 Such a message is *early*: by this node's view its actor lives elsewhere, but the sender knows better. Forwarding it
 would send it to the former owner. So it waits a moment for the view, and is forwarded only if that does not come.
 
+With ``split_brain="continue"``, a message to a durable actor also waits if the actor lives here. The view may bring a
+node from another side of a split, and the actor must then check its row before it answers; see `durable.reunion`.
+
 The held messages are delivered in the same step of the event loop that installs the view. Any later, and a message that
 arrives in between would overtake them.
 """
@@ -18,6 +21,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError, NodeStopped
 
 from ...actors.ref import display
+from ...discovery.features import CONTINUES
 from ..activation.messages.envelope import Envelope
 from ..activation.messages.mailbox import charge, uncharge
 
@@ -30,7 +34,7 @@ HOLD = 0.25
 """Seconds a message waits for the newer view that its sender has."""
 
 HOLD_FIRST = 2.0
-"""Seconds a message waits on a node that has no view yet: other members may learn of a joining node before it does."""
+"""Seconds a message waits after a split, or on a node without a view, which others may know before it has one."""
 
 RESOLUTION = 0.001
 """Seconds within which overdue messages share one wake-up."""
@@ -82,10 +86,17 @@ class EarlyMessages:
         is_view_expected = view > self._host.view_number or classes.is_about_to_host(actor_class)
         return is_view_expected and classes.owner_or_none(actor_class, key) != self._host.node_id
 
+    def may_follow_split(self, actor_class: HostedClass, view: int) -> bool:
+        """Return whether a durable actor may be out of date in a way that only the sender's newer view would show."""
+        if view <= self._host.view_number or not actor_class.is_durable:
+            return False
+        return any(CONTINUES in member.features for member in self._host.members.values())
+
     def hold(self, early: EarlyMessage) -> None:
         """Keep a message until it is no longer early, or its time is up."""
         charge(early.envelope)  # its bytes count towards the sender's backpressure, as they would in a mailbox
-        seconds = HOLD_FIRST if self._host.view is None else HOLD
+        needs_view = self._host.view is None or self.may_follow_split(early.actor_class, early.view)
+        seconds = HOLD_FIRST if needs_view else HOLD
         self._held.append(_Held(monotonic() + seconds, early))
         if not self._has_timer_task:
             self._has_timer_task = True
@@ -97,7 +108,9 @@ class EarlyMessages:
         self._held = deque()
         latest = monotonic() + HOLD  # the node has a view now, so the longer `HOLD_FIRST` no longer applies
         for until, early in held:
-            if self.is_early(early.actor_class, early.key, early.view):
+            if self.may_follow_split(early.actor_class, early.view):
+                self._held.append(_Held(until, early))
+            elif self.is_early(early.actor_class, early.key, early.view):
                 self._held.append(_Held(min(until, latest), early))
             else:
                 self._release(early)

@@ -12,6 +12,7 @@ import pytest_asyncio
 import redis.asyncio
 
 from ringcast.runtime.stores import Store, store_at
+from tests.borrowing import borrowed_store
 from tests.servers import Server, postgresql_server, redis_server
 
 KINDS = ("memory", "sqlite", "postgresql", "redis")
@@ -41,9 +42,13 @@ def address(kind: str, request: pytest.FixtureRequest, folder: Path) -> str:
     return server.address
 
 
-@pytest_asyncio.fixture(params=KINDS)
+@pytest_asyncio.fixture(params=(*KINDS, "borrowed"))
 async def store(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterator[Store]:
     """An empty store."""
+    if request.param == "borrowed":
+        async with borrowed_store(tmp_path) as borrowed:
+            yield borrowed
+        return
     where = address(request.param, request, tmp_path)
     await empty(where)
     found = store_at(where)

@@ -296,6 +296,8 @@ async def test_the_id_stays_the_same(store: Store) -> None:
 
 
 async def test_a_store_is_new_only_when_it_was_created(store: Any) -> None:
+    if not hasattr(store, "is_new"):
+        pytest.skip(f"opening {store.name} never creates it")
     assert store.is_new is True
     await claimed(store)
     await store.close()
