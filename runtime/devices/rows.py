@@ -25,6 +25,8 @@ class DeviceWaitRow(TypedDict):
     waits_for: str
     is_stuck: bool
     """Whether the end of tasks and jobs would not help, because actors have the devices or no member has any."""
+    is_refused: NotRequired[bool]
+    """Present for a job's function that no member could run. Nothing may be waiting, because `enqueue` refuses it."""
     advice: NotRequired[str]
     """What to do, if a further device would not help."""
     queue: NotRequired[str]

@@ -15,6 +15,9 @@ from ...discovery.transport.address import host_and_port, is_loopback
 
 _PROXY_HEADERS = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip")
 
+COOKIE_SECONDS = 400 * 86_400
+"""The longest life that browsers give a cookie."""
+
 NO_TOKEN = (
     "Without a token, the dashboard is served only on a port of its own, to requests for localhost or 127.0.0.1. "
     "Run `ringcast dashboard` on your own machine, or give this server a token: --http-token FILE, "
@@ -83,10 +86,12 @@ class DashboardAccess:
             self._audit("http admitted", request)
 
     async def sign_in(self, request: Request) -> Response:
-        """Answer an allowed request with a session cookie. Without a path, browsers limit it to the mount point."""
+        """Answer an allowed request with a cookie. Without a path, browsers limit it to the mount point."""
         response = Response(status_code=204)
         is_tls = request.scope["scheme"] == "https" or request.headers.get("origin", "").startswith("https:")
-        response.set_cookie(self._cookie, self._session, path=None, secure=is_tls, httponly=True, samesite="strict")
+        response.set_cookie(
+            self._cookie, self._session, COOKIE_SECONDS, path=None, secure=is_tls, httponly=True, samesite="strict"
+        )
         return response
 
     def _refuse(self, request: Request, status: int, reason: str) -> Response:

@@ -78,7 +78,8 @@ class LoopBridge:
                 "summary": summary,
                 "attention": [blocked(error)],
                 "causes": {"summary": summary, "attention": [blocked(error)], "omitted": 0},
-                "omitted": {**last["omitted"], "attention": 0},
+                "other_causes": [],
+                "omitted": {**last["omitted"], "attention": 0, "other_causes": 0},
                 "blocked": error.stall,
             }
         return self._last

@@ -49,9 +49,15 @@ const soft = text => el("p", { class: "soft" }, text);
 const flagged = (text, isBad) => el("span", { class: isBad ? "warn" : null }, text);
 const trouble = n => flagged(count(n), n > 0);
 const millis = ms => duration(ms / 1000);
-const hashFor = fields => "#" + new URLSearchParams(fields);
-const hashOf = actor => hashFor({ actor });
-const link = (actor, text) => el("a", { href: hashOf(actor), "data-actor": actor }, text ?? code(actor));
+// The address holds all that the reader has chosen, so that a reload or a link shows the same.
+const chosen = () => Object.fromEntries(new URLSearchParams(location.hash.slice(1)));
+const queryFor = fields => String(new URLSearchParams(Object.entries(fields).filter(([, value]) => value)));
+const hashFor = fields => "#" + (queryFor(fields) || "all"); // an empty one would scroll to the top
+const hashWith = changes => hashFor({ ...chosen(), ...changes });
+const link = (actor, text) => el("a", { href: hashWith({ actor }), "data-actor": actor }, text ?? code(actor));
+// A line may not break at the hyphens of an option.
+const command = (line, kind) => el("code", { class: kind },
+  line.split(/(--[a-z-]+)/).map((part, index) => index % 2 ? el("span", {}, part) : part));
 
 function duration(seconds) {
   const units = [[172800, 86400, "d"], [5400, 3600, "h"], [90, 60, "min"], [1, 1, "s"], [1e-3, 1e-3, "ms"], [1e-9, 1e-6, "µs"]];
@@ -67,7 +73,7 @@ function fromNow(at) {
 
 // A backtick between the shell's quotes belongs to somebody's text, and must stay in the command that is copied.
 const COMMAND = /`(ringcast (?:[^`'"]|'[^']*'|"[^"]*")*)`/;
-const withCommands = sentence => sentence.split(COMMAND).map((part, index) => index % 2 ? code(part) : part);
+const withCommands = sentence => sentence.split(COMMAND).map((part, index) => index % 2 ? command(part) : part);
 // An application's error may repeat anybody's text, which must not look like a command that the page advises.
 const QUOTES_AN_ERROR = ["failed_runs", "retrying"];
 
@@ -105,14 +111,15 @@ const short = (label, key, show) => ({ label, key, show, kind: "short" });
 const number = (label, key, show = count) => ({ label, key, show, kind: "number" });
 const reported = show => (value, node) => node.reason ? "–" : show(value);
 
-const errorTable = (counted, status) => ({
+/** `selection` narrows a group's list to the runs that it counts, and that its command retries. */
+const errorTable = (counted, selection) => ({
   limit: 5,
   columns: [
     text("handler and latest error", "actor_class", (name, group) => [
       el("p", {}, el("strong", {}, code(`${name}.${group.method}`)), " ", el("span", { class: "bad" }, group.error), " ",
         el("a", { href: searchHash(group.unique_id, name) }, "Example"), " · ",
-        el("a", { href: hashFor({ class: name, status, error: `^${group.exception}:` }) }, "List")),
-      el("code", { class: "command" }, group.command),
+        el("a", { href: hashFor({ ...selection(group), class: name, error: `^${group.exception}:` }) }, "List")),
+      command(group.command, "command"),
     ]),
     number(counted, "count", trouble),
     number("first", "first_at", moment),
@@ -181,8 +188,8 @@ const TABLES = {
       number("items left", "items_left"),
     ],
   },
-  failures: errorTable("runs", "failed"),
-  retrying: errorTable("jobs", "waiting"),
+  failures: errorTable("runs", group => ({ status: "failed", handler: group.method, dead_lettered: 1 })),
+  retrying: errorTable("jobs", () => ({ status: "waiting" })),
   run_queues: {
     columns: [
       text("handler", "name", (name, queue) => [code(name), queue.paused && [" ", state("paused")]]),
@@ -260,6 +267,8 @@ function conditionsOf(queues) {
   return [...counts].map(([condition, n]) => `${count(n)} ${condition}`).join(", ");
 }
 
+const notListed = n => soft(`${count(n)} more are not listed.`);
+
 function showTable(id) {
   const { columns, empty, keepsOrder, limit = ROWS } = TABLES[id], sorting = sortings[id], rows = sorted(overview[id] ?? [], sorting);
   $(id).parentElement.hidden = !rows.length && !empty;
@@ -277,7 +286,7 @@ function showTable(id) {
     el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, body)),
     rows[shown.length]?.condition && soft(`Not shown: ${conditionsOf(rows.slice(shown.length))}.`),
     rows.length > limit && el("button", { "data-table": id }, expanded.has(id) ? "Show fewer" : `Show all ${rows.length}`),
-    overview.omitted[id] && soft(`${count(overview.omitted[id])} more are not listed.`));
+    overview.omitted[id] && notListed(overview.omitted[id]));
 }
 
 function changeTable(id, key) {
@@ -287,7 +296,7 @@ function changeTable(id, key) {
   } else if (!expanded.delete(id)) {
     expanded.add(id);
   }
-  showTable(id);
+  id in TABLES ? showTable(id) : showAttention();
 }
 
 // ---- The overview
@@ -302,15 +311,17 @@ function tile(label, key) {
 }
 
 function showAttention() {
-  const { causes, blocked } = overview;
-  const { attention, omitted } = causes;
+  const { causes, other_causes: others, blocked, omitted } = overview, isExpanded = expanded.has("todo");
+  const attention = isExpanded ? [...causes.attention, ...others] : causes.attention;
   $("attention").hidden = !attention.length;
   patch($("todo"),
     attention.map(one => el("li", { class: one.grave ? "bad" : "warn" },
       el("strong", {}, QUOTES_AN_ERROR.includes(one.rule) ? one.what : withCommands(one.what)),
       soft([withCommands(one.detail), " ", one.actor && link(one.actor, "Show")]),
       blocked && el("pre", {}, blocked.stack))),
-    omitted && el("li", { class: "soft" }, `And ${count(omitted)} more.`));
+    causes.omitted && el("li", { class: "soft" },
+      el("button", { "data-table": "todo" }, isExpanded ? "Show fewer" : `Show ${count(causes.omitted)} more`),
+      isExpanded && omitted.other_causes && notListed(omitted.other_causes)));
 }
 
 function showHealth(sentence, tone) {
@@ -392,7 +403,11 @@ function linked(sentence, actors) {
 function explanation(why) {
   const awaited = [why, ...why.chain].flatMap(one => one.waits_for.map(call => call.actor));
   const actors = [...awaited, ...Object.keys(why.callers), why.supervisor].filter(name => /[\])]$/.test(name));
-  const lines = why.lines.map(([label, sentence]) => [el("dt", {}, label), el("dd", {}, linked(sentence, actors))]);
+  const [className] = why.actor.split(/[[(]/), runs = [...why.runs ?? []];
+  const withRun = (sentence, { id }) => [el("a", { href: searchHash(id, className) }, id), sentence.slice(id.length)];
+  const isListed = why.actor.endsWith("]"); // the runs of spawned actors cannot be searched for
+  const lines = why.lines.map(([label, sentence]) =>
+    [el("dt", {}, label), el("dd", {}, label === "run" && isListed ? withRun(sentence, runs.shift()) : linked(sentence, actors))]);
   return [el("p", { role: "status" }, el("strong", {}, why.headline)), el("dl", {}, lines)];
 }
 
@@ -411,42 +426,45 @@ async function find() {
 }
 
 function search() {
-  history.replaceState(null, "", $("search").value ? hashOf($("search").value) : location.pathname);
+  history.replaceState(null, "", hashWith({ actor: $("search").value }));
   find();
 }
 
-function followHash() {
-  const hash = new URLSearchParams(location.hash.slice(1));
-  $("search").value = hash.get("actor") ?? "";
-  chosenRun = hash.has("unique_id") && location.hash.slice(1);
+/** Shows what the address asks for. Returns whether that differs for the runs. */
+function readHash() {
+  const { actor, ...next } = chosen(), hasChanged = queryFor(next) !== queryFor(view);
+  if (FILTERS.some(name => next[name] !== view[name])) runPages = [];
+  view = next;
   showsAllSteps = false;
-  if (FILTERS.some(name => hash.get(name))) {
-    runSearch = Object.fromEntries([...FILTERS, "class"].map(name => [name, hash.get(name) ?? ""]));
-    runSearch.hash = location.hash;
-    [runStatus, runPages] = [hash.get("status") ?? "all", []];
-  } else if (runSearch && (runSearch.id || !chosenRun)) { // a filtered list stays while its runs are opened
-    [runSearch, runPages] = [null, []];
+  $("search").value = actor ?? "";
+  for (const name of TYPED) $(`run-${name}`).value = view[name] ?? "";
+  if (overview) {
+    find();
+    loadRuns();
   }
-  for (const name of FILTERS) $(`run-${name}`).value = runSearch?.[name] ?? "";
-  if (!overview) return;
-  find();
-  loadRuns();
-  if (chosenRun || runSearch) $("workflows").scrollIntoView();
+  return hasChanged;
+}
+
+function followHash() {
+  if (readHash() && queryFor(view)) $("workflows").scrollIntoView();
 }
 
 // ---- Runs
 
 const STATUSES = ["all", "queued", "running", "waiting", "blocked", "done", "failed", "cancelled"];
-const FILTERS = ["id", "error", "group"];
+const TYPED = ["id", "error", "group"], FILTERS = [...TYPED, "class", "status", "handler", "dead_lettered"];
+const NO_RUN = { of: "", row: "", unique_id: "" }, ANY_HANDLER = { handler: "", dead_lettered: "" };
 const STEPS = 40; // shown of a run until the reader asks for all: the first and the latest
-let runStatus = "all", runPages = [], chosenRun, runLookup, showsAllSteps = false, runClass = "";
-let runSearch; // the filters and the class that are searched for, and then also the answer as `list`
+const REST = 4; // a search may read a whole index, so the next one waits for this multiple of its duration
+let view = {}; // the filters, and the run that is open
+let runPages = [], runLookup, lastSearch, showsAllSteps = false;
 
 const toneOf = status => ({ done: "good", running: "busy", failed: "bad", blocked: "bad", cancelled: "warn",
   approved: "good", denied: "bad", "timed out": "warn" })[status] ?? "soft";
 const statusPill = status => el("span", { class: `pill ${toneOf(status)}` }, status);
-const runQuery = run => String(new URLSearchParams({ class: run.class, row: run.row, unique_id: run.unique_id }));
 const searchHash = (id, className) => hashFor({ id, class: className });
+const isHeard = run => run.status === "failed" && run.ended;
+const HEARD = "Its caller has received the error, so it is not counted under Failed runs.";
 const valueLine = (label, text) => text && el("p", { class: "value" }, el("span", { class: "soft" }, label), " ", code(text));
 const traceback = text => text && el("pre", {}, text);
 /** An approval's step is "done" whatever the answer was, so its decision is shown instead. */
@@ -460,9 +478,9 @@ const runOwner = run => run.method === "run" && run.actor === `${run.class}['${r
   : [link(run.actor), code(`.${run.method}`)];
 
 function runNotes(run) {
-  const error = run.error ?? (run.blocked_reason ? withCommands(run.blocked_reason) : run.attempt_error);
+  const error = run.error ?? (run.blocked_reason ? withCommands(run.blocked_reason) : run.attempt_error ?? run.step_error);
   const next = run.status === "waiting" && run.next_attempt_at;
-  const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}.`];
+  const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}.`, isHeard(run) && HEARD];
   return [error && soft(error), notes.some(Boolean) && soft(notes.filter(Boolean).join(" "))];
 }
 
@@ -470,7 +488,7 @@ function runTable({ runs, after }) {
   const cell = (label, kind, ...content) => el("td", { class: kind, "data-label": label }, content);
   const head = [["run"], ["actor or job"], ["status", "short"], ["began", "number"], ["took", "number"]];
   const row = run => el("tr", {},
-    cell("run", null, el("a", { href: `#${runQuery(run)}` }, code(run.id)), valueLine("Arguments", run.arguments), runNotes(run)),
+    cell("run", null, el("a", { href: hashWith({ of: run.class, row: run.row, unique_id: run.unique_id }) }, code(run.id)), valueLine("Arguments", run.arguments), runNotes(run)),
     cell("actor or job", null, runOwner(run)),
     cell("status", "short", statusPill(run.status)),
     cell("began", "number", moment(run.began)),
@@ -479,7 +497,7 @@ function runTable({ runs, after }) {
     runs.length
       ? el("table", {}, el("thead", {}, el("tr", {}, head.map(([label, kind]) => el("th", { class: kind, scope: "col" }, label)))),
         el("tbody", {}, runs.map(row)))
-      : soft(runSearch ? "No such run is open or kept." : runStatus === "all" ? "No run is open or kept." : `No run is ${runStatus}.`),
+      : soft(FILTERS.some(name => view[name]) ? "No such run is open or kept." : "No run is open or kept."),
     (after || runPages.length) && el("p", { class: "field" },
       runPages.length && runsButton("newer", "", "Newer"), after && runsButton("older", after, "Older")),
   ];
@@ -516,7 +534,7 @@ function stepRow(step, run, end) {
     traceback(step.traceback));
 }
 
-function timeline(run) {
+function timeline(run, isOnlyMatch) {
   const times = run.steps.map(step => step.times.at(-1)).filter(Boolean).map(([from, to]) => to ?? from);
   const end = run.ended ?? (run.status === "failed" ? Math.max(run.began, ...times) : run.now);
   const hidden = showsAllSteps ? 0 : Math.max(run.steps.length - STEPS, 0), rows = steps => steps.map(step => stepRow(step, run, end));
@@ -528,9 +546,12 @@ function timeline(run) {
   return el("div", { class: "card" },
     el("p", { class: "title" }, el("strong", {}, code(run.id)), statusPill(run.status),
       run.steps.some(step => step.decision === "denied") && el("span", { class: "pill bad" }, "approval denied"),
-      el("span", {}, runOwner(run)), el("a", { href: runSearch && !runSearch.id ? runSearch.hash : "#run" }, "Close")),
+      el("span", {}, runOwner(run)), el("a", { href: hashWith(isOnlyMatch ? { ...NO_RUN, id: "" } : NO_RUN) }, "Close")),
     soft(`Began ${moment(run.began)}. ${count(run.step_count)} ${run.step_count === 1 ? "step" : "steps"}${omitted}.`),
     run.failure && el("p", { class: "bad" }, run.failure),
+    run.waits_for_device && el("p", {}, `It waits for ${run.waits_for_device}.`),
+    isHeard(run) && soft(HEARD),
+    run.status === "failed" && soft(["To retry it: ", command(`ringcast runs retry ${run.unique_id}`, "command")]),
     valueLine("Arguments", run.arguments),
     run.result !== "null" && valueLine("Result", run.result),
     ...(run.approvals ?? []).map(one => el("p", {}, "The approval ", code(one.name), " asks: ", code(one.request))),
@@ -549,38 +570,39 @@ async function loadRuns() {
   const load = query => fetch(`api/runs?${query}`, { signal })
     .then(response => response.json())
     .catch(() => ({ error: "The server does not answer." }));
-  const search = runSearch, className = search?.class ?? runClass;
-  const query = new URLSearchParams({ status: runStatus === "all" ? "" : runStatus, after: runPages.at(-1) ?? "", class: className });
-  if (search) for (const name of FILTERS) query.set(name, search[name]);
-  // A search reads a whole index, so it is not repeated with each refresh. Its only match is shown at once.
-  const list = search?.list ?? await load(query);
-  const shownRun = chosenRun || search?.id && list.runs?.length === 1 && runQuery(list.runs[0]);
-  const run = shownRun && await load(shownRun);
+  const query = queryFor({ ...Object.fromEntries(FILTERS.map(name => [name, view[name]])), after: runPages.at(-1) });
+  const isSearch = TYPED.some(name => view[name]), began = Date.now();
+  const isResting = isSearch && lastSearch?.query === query && began < lastSearch.until;
+  const list = isResting ? lastSearch.list : await load(query);
+  if (signal.aborted) return;
+  if (!isResting) lastSearch = { query, list, began, until: Date.now() + REST * (Date.now() - began) };
+  const onlyMatch = view.id && list.runs?.length === 1 && list.runs[0];
+  const shown = view.unique_id ? { ...view, class: view.of ?? view.class } : onlyMatch;
+  const run = shown && await load(queryFor({ class: shown.class, row: shown.row, unique_id: shown.unique_id }));
   if (signal.aborted) return;
   runLookup = null;
-  if (search) search.list = list;
-  const listed = search && run && list.runs?.find(one => one.unique_id === run.unique_id);
-  if (listed) Object.assign(listed, { status: run.status, ended: run.ended });
   if (list.classes) {
-    $("workflows").hidden = !list.classes.length;
     patch($("run-class"), ["", ...list.classes.sort()].map(value => el("option", { value }, value || "All classes")));
-    $("run-class").value = className;
+    $("run-class").value = view.class ?? "";
   }
-  patch($("statuses"), STATUSES.map(status => runsButton("status", status, status, String(status === runStatus))));
-  patch($("runs"), list.error ? soft(list.error) : runTable(list));
-  patch($("run"), run && (run.error ? el("p", { role: "status", class: "soft" }, run.error) : timeline(run)));
+  if (list.classes || queryFor(view)) $("workflows").hidden = list.classes?.length === 0;
+  patch($("statuses"), STATUSES.map(status => runsButton("status", status, status, String(status === (view.status ?? "all")))),
+    view.dead_lettered && runsButton("widen", "", `only dead-lettered, of ${view.handler} ×`, "true"));
+  patch($("runs"), list.error ? soft(list.error) : runTable(list), isSearch && soft(`Searched at ${clock(lastSearch.began / 1000)}.`));
+  patch($("run"), run && (run.error ? el("p", { role: "status", class: "soft" }, run.error) : timeline(run, onlyMatch)));
 }
 
-function searchRuns() {
-  const filters = FILTERS.map(name => [name, $(`run-${name}`).value.trim()]).filter(([, value]) => value);
-  [runClass, runPages] = [$("run-class").value, []];
-  history.pushState(null, "", filters.length ? hashFor([...filters, ["class", runClass]]) : "#run");
-  followHash();
+/** Applies the form's filters with some changes, and keeps the other ones. */
+function searchRuns(changes) {
+  const typed = Object.fromEntries(TYPED.map(name => [name, $(`run-${name}`).value.trim()]));
+  history.pushState(null, "", hashWith({ ...NO_RUN, ...typed, ...changes }));
+  lastSearch = null;
+  readHash();
 }
 
 function changeRuns(action, value) {
-  if (runSearch && action !== "steps") runSearch.list = null;
-  if (action === "status") [runStatus, runPages] = [value, []];
+  if (action === "status") return searchRuns({ ...ANY_HANDLER, status: value === "all" ? "" : value });
+  if (action === "widen") return searchRuns(ANY_HANDLER);
   if (action === "older") runPages.push(value);
   if (action === "newer") runPages.pop();
   if (action === "steps") showsAllSteps = true;
@@ -646,12 +668,12 @@ async function signIn() {
 
 const prefersDark = matchMedia("(prefers-color-scheme: dark)");
 
-function setTheme(chosen) {
+function setTheme(theme) {
   try {
-    if (chosen) localStorage.setItem("ringcast-theme", chosen);
-    chosen = localStorage.getItem("ringcast-theme");
+    if (theme) localStorage.setItem("ringcast-theme", theme);
+    theme = localStorage.getItem("ringcast-theme");
   } catch { /* the browser forbids storage */ }
-  document.documentElement.dataset.theme = chosen ?? (prefersDark.matches ? "dark" : "light");
+  document.documentElement.dataset.theme = theme ?? (prefersDark.matches ? "dark" : "light");
 }
 
 prefersDark.onchange = () => setTheme();
@@ -664,7 +686,7 @@ $("pause").onclick = () => {
 $("login").onsubmit = event => { event.preventDefault(); signIn(); };
 $("find").onsubmit = event => { event.preventDefault(); search(); };
 $("find-run").onsubmit = event => { event.preventDefault(); searchRuns(); };
-$("run-class").onchange = searchRuns;
+$("run-class").onchange = () => searchRuns({ ...ANY_HANDLER, class: $("run-class").value });
 $("search").oninput = () => { clearTimeout(typing); typing = setTimeout(search, TYPING_MS); };
 document.onclick = event => {
   const { actor, table, sort, runs, value } = event.target.closest("a, button")?.dataset ?? {};

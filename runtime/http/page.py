@@ -11,7 +11,10 @@ from starlette.responses import HTMLResponse
 # These patterns need to understand only the page's own files. They match literals in order to leave them unchanged.
 # A test checks that the script has no literal of another form.
 _NEEDLESS = {
-    "css": re.compile(r"""(?P<literal>"[^"]*") | /\*.*?\*/ | (?<=[{};:,])\s+ | \s+(?=[{}])""", re.VERBOSE),
+    "html": re.compile(r"(?P<literal></(?:section|div|p|h2|form)>|<section[^>]*>)\n"),
+    "css": re.compile(
+        r"""(?P<literal>"[^"]*") | /\*.*?\*/ | ;\s*(?=}) | (?<=[{};:,>])\s+ | \s+(?=[{}>])""", re.VERBOSE
+    ),
     "js": re.compile(
         r"""
         (?P<literal>
@@ -21,7 +24,8 @@ _NEEDLESS = {
         )
         | [ ]?//.* | /\*.*?\*/
         | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()?&|<>*])
-        | (?<=[,;{(\[])\n
+        | (?<=[,;{(\[])\n | [,;]\s*(?=})
+        | [ ](?=[+-][ ]) | (?<=[ ][+-])[ ](?![+-])
         """,
         re.VERBOSE,
     ),
@@ -49,6 +53,4 @@ def _source(suffix: str) -> str:
     """Return a file without the comments and spaces that a browser does not need."""
     lines = Path(__file__).with_name(f"page.{suffix}").read_text("utf-8").splitlines(keepends=True)
     text = "".join(line.lstrip(" ") for line in lines)
-    if suffix not in _NEEDLESS:
-        return text
     return _NEEDLESS[suffix].sub(lambda match: match["literal"] or "", text)

@@ -32,7 +32,7 @@ from ringcast.system.forks import leave_to_parent
 from ...actors.actor import on_defined
 from ...actors.unpickled import serve_unpickled_refs
 from ...discovery.lease_gate import NEVER
-from ...discovery.member import Event, ViewChanged
+from ...discovery.member import Event, MemberLost, ViewChanged
 from ...discovery.partitions.serving_hosts import NOBODY, last_to_spare
 from ...discovery.transport.address import split_address
 from ..activation.placement.hosted_classes import hosting_features
@@ -465,6 +465,8 @@ class NodeInstance:
     def _publish_event(self, event: Event) -> None:
         for queue in self._events:
             queue.put_nowait(event)
+        if isinstance(event, MemberLost):
+            self.reports.member_lost(event.member)
         # `ViewChanged` is a view's last event, so `events()` called after `start()` yields none from the first view.
         if isinstance(event, ViewChanged) and self._first_view is not None and not self._first_view.done():
             self._first_view.set_result(None)

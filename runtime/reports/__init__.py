@@ -12,7 +12,7 @@ On each node:
 * `census` counts the activations and `listing` lists them, as `rows`. `walk` keeps that from blocking the event loop.
 * `detail` describes one actor, `awaits` what it waits for, and `runs` its workflow runs.
 * `job_rows` describes the jobs that have ended or were refused, and the schedules.
-* `meter` measures durations, with `activation.turns.timed` and `sampling`.
+* `meter` measures durations, with `activation.turns.timed` and `sampling`. `waits` applies them to a mailbox.
 * `stalls` answers while the event loop is blocked.
 
 In the observer:

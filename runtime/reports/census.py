@@ -9,14 +9,16 @@ from ..supervision.spawn_state import require_spawn_state
 from ..supervision.trees.child_side import supervisor_of
 from . import rows
 from .shapes import QUEUES_MAX, SIBLINGS_MAX, ActorRow, ClassReport, SiblingGroup
+from .waits import expected_wait, holding_turn
 from .walk import Slices
-from .wording import clipped
+from .wording import whole_name
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.placement.hosted_classes import HostedClass
     from ..registry.rows import RegistryRow
     from ..supervision.supervision import Supervision
+    from .meter import Meter
 
 T = TypeVar("T")
 
@@ -70,6 +72,7 @@ class Census:
             # Read first, so that an activation that ends meanwhile is not counted twice.
             "turns": actor_class.ended_turns,
             "failures": actor_class.failures,
+            "failed_runs": actor_class.failed_runs,
             "errors": actor_class.handler_errors,
             "limit_deactivations": actor_class.limit_deactivations,
             "remote_messages": actor_class.remote_messages,
@@ -90,11 +93,17 @@ class Census:
                     self._note_spawned(cell)
         return found
 
-    async def notable(self) -> list[ActorRow]:
+    async def notable(self, meter: Meter) -> list[ActorRow]:
         """Describe the actors with the longest queues, and those that are in trouble."""
         found = list(self._unplaced)
         for cell in dict.fromkeys([*self._failing.items(), *self._queues.items(), *self._slow.items()]):
-            found.append(_bounded(rows.describe_cell(cell, self._supervision)))
+            row = _bounded(rows.describe_cell(cell, self._supervision))
+            if row["mailbox"]:
+                if (turn := holding_turn(cell)) is not None:
+                    row["held_by"] = turn
+                if row["state"] == "active" and (wait := expected_wait(cell, meter)) is not None:
+                    row["wait_seconds"] = round(wait, 6)
+            found.append(row)
             await self.slices.pause()
         return found
 
@@ -135,13 +144,13 @@ class Census:
 
 
 def _siblings(supervisor: str | None, class_name: str) -> SiblingGroup:
-    name = clipped(supervisor or "root")
+    name = whole_name(supervisor or "root")
     return {"supervisor": name, "class_name": class_name, "count": 0, "restarts": 0, "inactive": 0, "listed": []}
 
 
 def _bounded(row: ActorRow) -> ActorRow:
     """Limit the size of a row, whose key and number of read-only turns are up to the callers."""
-    row["actor"] = clipped(row["actor"])
-    row["supervisor"] = row["supervisor"] and clipped(row["supervisor"])
+    row["actor"] = whole_name(row["actor"])
+    row["supervisor"] = row["supervisor"] and whole_name(row["supervisor"])
     row["running"] = sorted(row["running"], key=rows.is_near_limit, reverse=True)[:TURNS_LISTED]
     return row

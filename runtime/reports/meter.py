@@ -82,11 +82,11 @@ class Meter:
             estimate.counted = None
         self._sampled.clear()
 
-    def mean_seconds(self, class_name: str) -> float | None:
-        """Return the mean duration of a class's measured turns, preferring the latest; None if there are none."""
+    def mean_seconds(self, class_name: str, method: str) -> float | None:
+        """Return the mean duration of a handler's latest measured turns; None if there are none."""
         estimate = self.handlers[class_name]
-        latest = [tally for probe in estimate.probes.values() for tally in probe.first.values()]
-        tallies = latest or list(estimate.totals.values())
+        sources = [estimate.latest, *(probe.first for probe in estimate.probes.values())]
+        tallies = [samples[method] for samples in sources if method in samples]
         turns = sum(sum(tally.counts) for tally in tallies)
         return sum(tally.seconds for tally in tallies) / turns if turns else None
 

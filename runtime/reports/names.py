@@ -14,9 +14,7 @@ from ringcast.errors import RingcastError
 
 from ...actors.ref import SPAWNED
 from ...discovery.partitions.ring import check_key
-from .wording import listed
-
-NAME_MAX = 4096
+from .wording import NAME_MAX, listed
 
 NAMES_SHOWN = 20
 """The most names that an error lists."""

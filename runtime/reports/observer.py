@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from ringcast._timing.clock import monotonic
 
 from ..durable.workflows.history.selector import RunSelector
+from ..durable.workflows.history.status import RunStatus
 from .attention import RECENT
 from .cluster import ReportSource, ask_all
 from .errors import NoAnswerError
@@ -25,6 +26,9 @@ RATE_SPAN = 3.0
 HISTORY = 60
 RUNS_LISTED = 20
 ARGUMENTS_KEPT = 200
+
+_CONDITIONS = ("error", "group", "handler", "dead_lettered")
+"""The fields of a query that take a `RunSelector`."""
 
 
 class ClusterObserver:
@@ -57,22 +61,25 @@ class ClusterObserver:
     async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
         """Return the run of a ``class``, ``row`` and ``unique_id``, or else a page of runs.
 
-        A page can be limited by ``class`` and ``status``, and by either ``id`` or ``error`` and ``group``. It begins
-        ``after`` a place.
+        A page can be limited by any of ``class``, ``status``, ``id`` and `_CONDITIONS`. It begins ``after`` a place.
         """
-        search = RunSearch(self._cluster)
+        search = RunSearch(self._cluster, is_loose=True)
         if "unique_id" in query:
             run = {name: query.get(name, "") for name in ("class", "row", "unique_id", "node")}
             return await search.shown(run, values=self._shows_values)
         hosts = await search.hosts()
         chosen = {name: member for name, member in hosts.items() if query.get("class") in (None, "", name)}
         status = query.get("status") or None
+        has_conditions = any(map(query.get, _CONDITIONS))
         if query.get("id"):
-            matches = sorted(await search.all_with_id(chosen, query["id"]), key=lambda row: row["place"])
+            matches = await search.all_with_id(chosen, query["id"])
+            if has_conditions:
+                matches = await search.selected_among(chosen, _selector(query), matches)
+            matches.sort(key=lambda row: row["place"])
             found = [
                 row for row in matches if status in (None, row["status"]) and row["place"] > query.get("after", "")
             ]
-        elif query.get("error") or query.get("group"):
+        elif has_conditions:
             found = await search.newest_selected(chosen, _selector(query), query.get("after", ""), RUNS_LISTED + 1)
         else:
             found = await search.page(chosen, status, query.get("after"), RUNS_LISTED + 1)
@@ -110,15 +117,26 @@ class ClusterObserver:
             (member, answer if isinstance(answer, NoAnswerError) else _load(self._earlier[incarnation], answer))
             for incarnation, (member, answer) in zip(incarnations, answers, strict=True)
         ]
-        self._seen = {node: seen for node, seen in self._seen.items() if now - seen[1] < RECENT}
-        self._seen |= {member["id"]: (member, now) for member, _ in answers}
-        gone = [member for member, at in self._seen.values() if at != now and not member["leaving"]]
-        overview = build_overview(loads, time.time(), gone)
+        overview = build_overview(loads, time.time(), self._gone(answers, now))
         if has_rates:
             self._totals.append(overview["totals"])
             overview["rate"] = [totals["rate"] for totals in self._totals]
             overview["waiting"] = [totals["waiting"] for totals in self._totals]
         return overview
+
+    def _gone(self, answers: list[tuple[MemberRow, NodeReport | NoAnswerError]], now: float) -> list[MemberRow]:
+        """Return the members that the nodes have lost recently, and those that this observer has seen disappear.
+
+        No node remembers a member if all have been restarted since.
+        """
+        self._seen = {node: seen for node, seen in self._seen.items() if now - seen[1] < RECENT}
+        self._seen |= {member["id"]: (member, now) for member, _ in answers}
+        known = {node: member for node, (member, _) in self._seen.items() if not member["leaving"]}
+        for _, answer in answers:
+            if not isinstance(answer, NoAnswerError):
+                known |= {member["id"]: member for member in answer.get("lost", ())}
+        present = {member["id"] for member, _ in answers}
+        return [member for node, member in known.items() if node not in present]
 
 
 def _selector(query: Mapping[str, str]) -> RunSelector:
@@ -126,9 +144,15 @@ def _selector(query: Mapping[str, str]) -> RunSelector:
     error = query.get("error") or None
     statuses = [query["status"]] if query.get("status") else []
     if error is not None and not statuses:
-        statuses = ["failed", "cancelled", "waiting"]  # This spares the nodes from reading all runs that are done.
-    includes_attempts = error is not None and "waiting" in statuses
-    return RunSelector(statuses, group=query.get("group") or None, error=error, includes_attempts=includes_attempts)
+        statuses = [status.value for status in RunStatus if status is not RunStatus.DONE]  # Those have no error.
+    return RunSelector(
+        statuses,
+        handler=query.get("handler") or None,
+        group=query.get("group") or None,
+        error=error,
+        is_dead_lettered=bool(query.get("dead_lettered")),
+        includes_attempts=error is not None and "waiting" in statuses,
+    )
 
 
 def _load(earlier: deque[NodeReport], report: NodeReport) -> Load:

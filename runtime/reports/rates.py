@@ -57,10 +57,6 @@ class Load:
         self.busy = min(max(cpu, self.handlers), 1.0)
         """The fraction of time in which the loop worked. A handler that blocks counts, though it uses no CPU."""
 
-    def turn_seconds(self, class_name: str) -> float | None:
-        """Return the mean duration of a class's turns, if it is known."""
-        return self.classes[class_name].turn_seconds if class_name in self.classes else None
-
 
 def _remote_rate(before: NodeReport, after: NodeReport, classes: dict[str, ClassLoad], per_second: float) -> float:
     earlier = {one["name"]: one["remote_messages"] for one in before["classes"]}
@@ -101,8 +97,8 @@ def _counters(one: ClassReport) -> _Counters:
     return _Counters(one["turns"], one["loop_seconds"], measured, seconds)
 
 
-def notable(answers: Iterable[tuple[MemberRow, object]]) -> list[tuple[ActorRow, str, Load]]:
-    """Return the notable actors of the members that have a `Load`, with node id and load, longest queue first."""
+def notable(answers: Iterable[tuple[MemberRow, object]]) -> list[tuple[ActorRow, str]]:
+    """Return the notable actors of the members that have a `Load`, each with its node's id, longest queue first."""
     loads = [(member["id"], load) for member, load in answers if isinstance(load, Load)]
-    found = [(row, node, load) for node, load in loads for row in load.report["actors"]]
+    found = [(row, node) for node, load in loads for row in load.report["actors"]]
     return sorted(found, key=lambda entry: -entry[0]["mailbox"])

@@ -16,11 +16,12 @@ from __future__ import annotations
 import contextlib
 import time
 from bisect import bisect_left
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from ringcast._timing.clock import monotonic
 from ringcast.errors import NodeStopped, Unreachable
 
 from ...actors.actor import imported_types
@@ -38,7 +39,7 @@ from .stalls import answer_within
 if TYPE_CHECKING:
     from ringcast.security.trust import Trust
 
-    from ...discovery.member import View
+    from ...discovery.member import Member, View
     from ...discovery.membership import Membership
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
@@ -63,6 +64,9 @@ MAX_LISTED: Final = 10_000
 PEER_TIMEOUT: Final = 0.8
 """Seconds that a node waits for another member's answer."""
 MARKS_MAX: Final = 4096
+LOST_MAX: Final = 100
+LOST_SECONDS: Final = 60.0
+"""For how long a report names a member that was lost."""
 
 
 class ReportedNode(Protocol):
@@ -159,6 +163,8 @@ class Reports:
         self._membership = membership
         self._marks: list[tuple[int, float]] = [(0, 0.0)]
         """The number of actors started so far, and the Unix time; see `mark`."""
+        self._lost: deque[tuple[float, Member]] = deque(maxlen=LOST_MAX)
+        """The latest members that were lost, each after the monotonic time of that."""
         self.responses = Counter[int]()
         """The responses of the HTTP gateways on this node, by status."""
         self._reporter: Reporter | None = None
@@ -225,15 +231,7 @@ class Reports:
         view = self.standing()[0]
         preferred = set(prefer_serving(view, tuple(member.id for member in view.members)))
         for member in view.members:
-            row: MemberRow = {
-                "id": member.id,
-                "incarnation": member.incarnation,
-                "address": member.address,
-                "labels": dict(member.labels),
-                "hosts": sorted(member.hosts),
-                "leaving": member.leaving,
-                "started_ms": member.started_ms,
-            }
+            row = _row_of(member)
             if host := host_of(member):
                 row["host"] = host
             if member.id not in preferred:
@@ -243,6 +241,15 @@ class Reports:
             row["weight"] = weight_of(member) / USUAL_WEIGHT
             rows.append(row)
         return rows
+
+    def member_lost(self, member: Member) -> None:
+        """Remember a loss, because nobody may be watching now."""
+        self._lost.append((monotonic(), member))
+
+    def lost_rows(self) -> list[MemberRow]:
+        """Describe the members that were lost recently. Some may have joined again."""
+        now = monotonic()
+        return [{**_row_of(member), "hosts": []} for at, member in self._lost if now - at < LOST_SECONDS]
 
     async def roster(self) -> list[MemberRow]:
         """See `Cluster.roster`."""
@@ -292,6 +299,18 @@ class Reports:
                 del marks[2 : MARKS_MAX // 2 : 2]  # old starts become less precise
 
     def started_at(self, epoch: int) -> float:
-        """Return the Unix time at which the activation with this epoch started."""
+        """Return the Unix time at which the activation with this epoch started. It must not be a durable actor's."""
         at = bisect_left(self._marks, (epoch & 0xFFFF_FFFF, 0.0))
         return self._marks[at][1] if at < len(self._marks) else time.time()
+
+
+def _row_of(member: Member) -> MemberRow:
+    return {
+        "id": member.id,
+        "incarnation": member.incarnation,
+        "address": member.address,
+        "labels": dict(member.labels),
+        "hosts": sorted(member.hosts),
+        "leaving": member.leaving,
+        "started_ms": member.started_ms,
+    }

@@ -78,6 +78,8 @@ class Estimate:
     def __init__(self) -> None:
         self.probes: dict[object, Probe] = {}
         self.totals: Samples = defaultdict(Tally)
+        self.latest: dict[str, Tally] = {}
+        """For each series, the last samples that `extrapolate` has taken."""
         self.counted: int | None = None
         """The counter's value that `totals` accounts for; None until the first `extrapolate` after a pause."""
 
@@ -97,6 +99,7 @@ class Estimate:
             for taken in (probe.first, probe.windowed):
                 for series, tally in taken.items():
                     self.totals[series].merge(tally, 1)
+                    self.latest[series] = tally
                 taken.clear()
             probe.begun = 0
             probe.has_missed = not probe.left or (is_deferred and probe.has_missed)

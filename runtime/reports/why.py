@@ -141,10 +141,11 @@ def _lines(path: list[ActorDetail], hosts: Mapping[str, str | None]) -> Iterator
         yield ["why there" if found["node"] else "why", found["why_there"]]
     if (saved := found.get("checkpoint")) is not None:
         yield ["checkpoint", f"{counted(saved['bytes'], 'byte')}, saved {duration(saved['age_seconds'])} ago"]
-    if found["state"] == "inactive" and "runs" in found:
+    if found["state"] == "inactive" and found.get("runs") == []:  # They may also have been out of reach.
         command = "ringcast runs list" if found.get("is_job") else "ringcast state show"
         yield ["runs", f"any open runs are waiting; `{command}` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):
+        yield from _runs(found)
         return
     yield ["doing", _doing(found)]
     for process in found.get("processes", []):
@@ -171,6 +172,10 @@ def _lines(path: list[ActorDetail], hosts: Mapping[str, str | None]) -> Iterator
         yield ["keeps running", "it is always-on: it is not passivated when idle, and restarts automatically"]
     if found["failure"] is not None:
         yield ["last failure", found["failure"]]
+    yield from _runs(found)
+
+
+def _runs(found: ActorDetail) -> Iterator[list[str]]:
     for run in (runs := found.get("runs", [])):
         yield ["run", run_text(run)]
         yield from (["step", step_text(step)] for step in run["steps"])

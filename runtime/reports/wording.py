@@ -7,11 +7,18 @@ from collections.abc import Sequence
 from ..logs.printable import on_one_line
 
 TEXT_MAX = 300
+NAME_MAX = 5000
+"""The length of an actor's name. It fits the longest key, even if each of its bytes is written as an escape."""
 
 
 def clipped(text: str) -> str:
     """Return text as one printable line of bounded length."""
     return on_one_line(text if len(text) <= TEXT_MAX else text[: TEXT_MAX - 1] + "…")
+
+
+def whole_name(actor: str) -> str:
+    """Return an actor's name as one printable line. Unlike a `clipped` one, it can be looked up."""
+    return on_one_line(actor[:NAME_MAX])
 
 
 def counted(number: int, one: str, many: str | None = None) -> str:

@@ -140,6 +140,13 @@ class JobLine:
         """Return a job's place, if it is still waiting."""
         return self._waiting.get(job)
 
+    def awaited_device(self, cell: Cell) -> str | None:
+        """Return which device the job in a cell waits for, and who has that. None if it waits for none."""
+        place = self._waiting.get((cell.actor_class.name, cell.key))
+        if place is None or place.need is None:
+            return None
+        return f"{place.need}: {cell.host.devices.why_not_ready(place.need)}"
+
     def join(self, function: str, cell: Cell) -> PlaceInLine:
         """Give the job in a cell its kept turn, or else a place at the back. It must `leave` again."""
         job = (cell.actor_class.name, cell.key)

@@ -3,13 +3,28 @@
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
+from ...rows.row_format import split_head
 from ...rows.row_items import RUNS, RowItems
 from .format import RunDecoder, key_after_run
+from .keys import KEPT
 from .records import StoredRun
+
+if TYPE_CHECKING:
+    from ...access.node_store import NodeStore
 
 SLICE = 256
 """How many items are decoded before the event loop may do other work."""
+
+
+async def live_runs(store: NodeStore, rows: list[str], run_id: str = "") -> list[StoredRun]:
+    """Do what `stored_runs` does without claiming a row. Of the `rows` that an actor may have, the first counts."""
+    for row in await store.index_store().read_rows(rows, KEPT):  # No item has that key, and none is needed.
+        _, head = split_head(row.payload)
+        if head is not None:
+            return await stored_runs(RowItems(store, row.id, head), run_id)
+    return []
 
 
 async def stored_runs(items: RowItems, run_id: str = "") -> list[StoredRun]:

@@ -1,4 +1,4 @@
-"""Passes the end of a run that has a queue to the node's `EndedJobs`."""
+"""Counts the end of a run: a failure for its class, and any end in the node's `EndedJobs` if it has a queue."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ if TYPE_CHECKING:
 def count_end(
     ended_jobs: EndedJobs, cell: TransactionalCell, run: WorkflowRun, status: str, seconds: float | None
 ) -> None:
-    """Count a run whose end is saved, if its handler has ``concurrency=``. `seconds` comes from `duration_of`."""
+    """Count a run whose end is saved. `seconds` comes from `duration_of`."""
+    if status == RunStatus.FAILED:
+        cell.actor_class.failed_runs += 1
     method = run.header.method
     if concurrency_of(cell.actor_class.message(method)) is None:
         return

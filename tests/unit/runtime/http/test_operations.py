@@ -105,7 +105,7 @@ async def test_a_token_or_its_cookie_admits_and_is_audited(token_file: Path, mon
             assert "set-cookie" not in (await get(address, "/session", "POST", Authorization=wrong)).headers
         assert await statuses(address, GUARDED, Authorization=right, Host="ops.example") == {200}
         cookie, *flags = (await get(address, "/session", "POST", Authorization=right)).headers["set-cookie"].split("; ")
-        assert [flag.lower() for flag in flags] == ["httponly", "samesite=strict"]
+        assert [flag.lower() for flag in flags] == ["httponly", "max-age=34560000", "samesite=strict"]
         assert await statuses(address, GUARDED, Cookie=cookie) == {200}
         assert await statuses(address, GUARDED, Cookie=cookie[:-1]) == {401}
     assert {"http admitted", "http refused"} <= {json.loads(line)["event"] for line in log.read_text().splitlines()}

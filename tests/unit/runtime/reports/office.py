@@ -81,5 +81,9 @@ async def why(node: ClusterNode, name: str) -> Why:
     return await node.run(lambda it: it._instance.reports.observer.why(name))
 
 
+async def runs(node: ClusterNode, **query: str) -> Any:
+    return await node.run(lambda it: it._instance.reports.observer.runs(query))
+
+
 def of_class(found: NodeReport, name: str) -> ClassReport:
     return next(one for one in found["classes"] if one["name"].endswith(f":{name}"))
