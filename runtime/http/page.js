@@ -229,9 +229,8 @@ const TABLES = {
     columns: [
       text("message", "target", (target, row) => [link(target), code(`.${row.method}`), soft(row.error)]),
       text("from", "actor", name => link(name)),
-      text("id", "id", code),
-      short("state", "is_put_aside", (isAside, row) =>
-        flagged(isAside ? row.is_run ? "run dead-lettered or blocked" : "dead-lettered" : "retrying", isAside)),
+      short("id", "id", code),
+      short("state", "state", (text, row) => flagged(text, row.is_put_aside)),
       number("tries", "tries"),
     ],
   },
@@ -353,6 +352,10 @@ function remember(next) {
   for (const node of next.nodes) {
     node.tags = Object.entries(node.labels).map(pair => pair.join("="));
     if (versions.size > 1 && node.version) node.tags.push(`ringcast ${node.version}`);
+  }
+  for (const row of next.undelivered) {
+    const putAside = row.is_blocked ? "blocked run" : row.is_run ? "run put aside" : "dead-lettered";
+    row.state = row.is_put_aside ? putAside : "retrying";
   }
   if (next.failed_total) { // The table of failures shows those runs, so that of messages does not repeat them.
     const others = next.undelivered.length + next.omitted.undelivered - next.failed_total;
@@ -478,7 +481,9 @@ const runOwner = run => run.method === "run" && run.actor === `${run.class}['${r
   : [link(run.actor), code(`.${run.method}`)];
 
 function runNotes(run) {
-  const error = run.error ?? (run.blocked_reason ? withCommands(run.blocked_reason) : run.attempt_error ?? run.step_error);
+  // Only a job stores why it is blocked.
+  const blocked = run.status === "blocked" && (run.blocked_reason ?? overview.undelivered.find(row => row.id === run.unique_id)?.error);
+  const error = run.error ?? (blocked ? withCommands(blocked) : run.attempt_error ?? run.step_error);
   const next = run.status === "waiting" && run.next_attempt_at;
   const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}.`, isHeard(run) && HEARD];
   return [error && soft(error), notes.some(Boolean) && soft(notes.filter(Boolean).join(" "))];
@@ -585,7 +590,9 @@ async function loadRuns() {
     patch($("run-class"), ["", ...list.classes.sort()].map(value => el("option", { value }, value || "All classes")));
     $("run-class").value = view.class ?? "";
   }
-  if (list.classes || queryFor(view)) $("workflows").hidden = list.classes?.length === 0;
+  const wasHidden = $("workflows").hidden;
+  $("workflows").hidden = list.classes?.length === 0; // an error, as of the store, is shown
+  if (wasHidden && queryFor(view)) $("workflows").scrollIntoView();
   patch($("statuses"), STATUSES.map(status => runsButton("status", status, status, String(status === (view.status ?? "all")))),
     view.dead_lettered && runsButton("widen", "", `only dead-lettered, of ${view.handler} ×`, "true"));
   patch($("runs"), list.error ? soft(list.error) : runTable(list), isSearch && soft(`Searched at ${clock(lastSearch.began / 1000)}.`));
@@ -628,7 +635,10 @@ function later(action, ms) {
 function connect() {
   stream?.close();
   clearTimeout(timer);
-  if (paused || document.hidden) return;
+  if (paused || document.hidden) {
+    document.title = $("name").textContent; // the tab must not go on saying that all is well
+    return;
+  }
   stream = new EventSource("api/events");
   const listen = (type, action) => stream.addEventListener(type, event => {
     later(diagnose, SILENCE_MS);
@@ -660,7 +670,7 @@ async function signIn() {
   const headers = { Authorization: `Bearer ${$("token").value.trim()}` };
   const response = await fetch("session", { method: "POST", headers }).catch(() => null);
   $("token").value = "";
-  $("refused").textContent = response?.ok ? "" : response ? "The token is wrong." : "The token could not be sent.";
+  $("refused").textContent = response?.ok ? "" : response?.status === 401 ? "The token is wrong." : "The token could not be sent.";
   if (response?.ok) connect();
 }
 

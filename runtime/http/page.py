@@ -11,7 +11,7 @@ from starlette.responses import HTMLResponse
 # These patterns need to understand only the page's own files. They match literals in order to leave them unchanged.
 # A test checks that the script has no literal of another form.
 _NEEDLESS = {
-    "html": re.compile(r"(?P<literal></(?:section|div|p|h2|form)>|<section[^>]*>)\n"),
+    "html": re.compile(r"\n(?P<literal></?(?:section|div|p|h2|form|main|meta|head|body)\b)"),
     "css": re.compile(
         r"""(?P<literal>"[^"]*") | /\*.*?\*/ | ;\s*(?=}) | (?<=[{};:,>])\s+ | \s+(?=[{}>])""", re.VERBOSE
     ),
@@ -24,7 +24,7 @@ _NEEDLESS = {
         )
         | [ ]?//.* | /\*.*?\*/
         | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()?&|<>*])
-        | (?<=[,;{(\[])\n | [,;]\s*(?=})
+        | (?<!\w)\n | \n(?!\w) | [,;]\s*(?=})      # so each statement needs its semicolon
         | [ ](?=[+-][ ]) | (?<=[ ][+-])[ ](?![+-])
         """,
         re.VERBOSE,

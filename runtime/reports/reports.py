@@ -232,8 +232,6 @@ class Reports:
         preferred = set(prefer_serving(view, tuple(member.id for member in view.members)))
         for member in view.members:
             row = _row_of(member)
-            if host := host_of(member):
-                row["host"] = host
             if member.id not in preferred:
                 row["is_script"] = True
             if EVEN_LOADS in member.features:
@@ -305,7 +303,7 @@ class Reports:
 
 
 def _row_of(member: Member) -> MemberRow:
-    return {
+    row: MemberRow = {
         "id": member.id,
         "incarnation": member.incarnation,
         "address": member.address,
@@ -314,3 +312,6 @@ def _row_of(member: Member) -> MemberRow:
         "leaving": member.leaving,
         "started_ms": member.started_ms,
     }
+    if host := host_of(member):
+        row["host"] = host
+    return row

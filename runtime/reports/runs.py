@@ -43,6 +43,8 @@ def run_text(run: RunRow) -> str:
     part = f", the last {len(run['steps'])} shown" if len(run["steps"]) < run["step_count"] else ""
     text = f"{run['id']}  {run['method']}, since {date_text(run['began'])}, {counted(run['step_count'], 'step')}{part}"
     text += ", cancelled" if run["is_cancelled"] else ""
+    if "blocked_reason" in run:
+        return f"{text}, blocked: {run['blocked_reason']}"
     return text if run["error"] is None else f"{text}, put aside: {run['error']}"
 
 

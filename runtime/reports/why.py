@@ -66,7 +66,7 @@ async def explain(cluster: ReportSource, name: str) -> Why:
     hosts = {member["id"]: member.get("host") for member in members}
     lines = list(_lines(path, hosts))
     lines += [["no answer", f"node {with_host(node, hosts.get(node))}: {why}"] for node, why in silent.items()]
-    if found["state"] == "inactive":
+    if found["state"] == "inactive" and not found.get("runs"):
         lines.append(["if spawned", "name it by its path, as `ringcast tree` shows it"])
     host = hosts.get(found["node"] or "")
     headline = _headline(found, host)

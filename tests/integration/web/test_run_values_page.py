@@ -27,6 +27,10 @@ async def test_an_operator_finds_a_run_and_sees_why_it_has_stopped() -> None:
 
             page.goto(f"http://{address}/")
             assert "came to the step 'estimate'" in search("blocked")
+            page.wait_for_selector("#runs tr:has-text('came to the step')")
+            page.wait_for_selector("#undelivered tr:has-text('blocked run')")
+            page.fill("#search", "Sale blocked")
+            page.wait_for_selector("#found dd:has-text('blocked: it has strict=True')")
             assert "Denied by ann" in search("denied")
             assert page.inner_text("#run li .pill.bad") == "denied"
             failed = search("failed")

@@ -150,6 +150,7 @@ def check_hidden_tab(page: Page) -> None:
         return stream.readyState === EventSource.CLOSED;
     }"""
     assert page.evaluate(set_hidden, True)
+    expect(page).to_have_title(page.inner_text("#name"))
     assert not page.evaluate(set_hidden, False)
 
 

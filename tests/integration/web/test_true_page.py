@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Page, expect
 
-from ringcast import Actor, Concurrency, DurableActor, Node, NodeConfig, handler, job, start, tell
+from ringcast import Actor, Concurrency, DurableActor, Node, NodeConfig, StoreError, handler, job, start, tell
+from ringcast.errors import NOT_SENT
+from ringcast.stores import MemoryStore
 from tests.integration.web.processes import Commands, browser_page
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.http.web_client import LIMIT
@@ -158,6 +160,17 @@ async def test_an_actor_links_to_its_waiting_run_and_options_stay_whole_on_a_pho
 
     await fail_three_jobs(node)
     await start(node.ref(Trial, "ann").expire)
+    await browse(node, look)
+
+
+async def test_a_failing_store_is_named_in_the_place_of_the_runs(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def refuse(*_: object) -> None:
+        raise StoreError("the disk is full", certainty=NOT_SENT)
+
+    def look(page: Page) -> None:
+        expect(page.locator("#runs").get_by_text("the disk is full")).to_be_visible()
+
+    monkeypatch.setattr(MemoryStore, "items", refuse)
     await browse(node, look)
 
 

@@ -158,4 +158,4 @@ async def test_a_waiting_workflow_is_found_by_its_error_and_by_its_inactive_acto
         assert (run["id"], run["step_error"]) == ("shipment", "builtins:OSError: No Carrier")
         found = await why(c.node(0), "Parcel a")
         assert (found["state"], [one["id"] for one in found.get("runs", ())]) == ("inactive", [run["unique_id"]])
-        assert [label for label, _ in found["lines"]] == ["why there", "run", "step", "if spawned"]
+        assert [label for label, _ in found["lines"]] == ["why there", "run", "step"]
