@@ -15,8 +15,8 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from .meter import Meter
 
-MESSAGES_READ = 200
-"""So many messages at each end of a mailbox stand for all of them."""
+MESSAGES_READ = 1000
+"""So many messages at the front of a mailbox stand for all of them."""
 UNUSUAL_FACTOR = 3
 UNUSUAL_SLACK = 0.02
 """A turn is unusual once it has taken that multiple of its handler's mean, and these further seconds."""
@@ -49,7 +49,7 @@ def expected_wait(cell: Cell, meter: Meter) -> float | None:
     if not queue:
         return rest_of_turn
 
-    sample = [*islice(queue, MESSAGES_READ), *islice(reversed(queue), MESSAGES_READ)]
+    sample = list(islice(queue, MESSAGES_READ))
     seconds = 0.0
     for message, count in Counter(envelope.message for envelope in sample).items():
         if message.streams or message.options.background or message.options.resumable:
