@@ -13,6 +13,9 @@ KEY_REUSED = "idempotency key was used"
 CANCELLED_BY_ACTOR = "was cancelled by its actor"
 """The actor has cancelled its own call or run. The gateway answers 409."""
 
+OVER_CLIENT_LIMIT = "or raise NodeConfig(client_"
+"""A value is beyond one of the limits for clients, whose name follows. The gateway passes the text on."""
+
 STATE_DOES_NOT_LOAD = "which does not load"
 """A stored state does not fit its class. The gateway answers 500, because no retry helps."""
 

@@ -60,6 +60,7 @@ class Table(NamedTuple):
 TABLES = {
     "actors": Table("staged:actors", (*PEERS.values(), *PAGE_PEERS.values()), ("Erlang/OTP", "pydantic"), runs=5),
     "messages": Table("staged:messages", software=("Erlang/OTP",), runs=3),
+    "interfaces": Table("interfaces:table", software=("pydantic", "uvicorn")),
     "failover": Table("failover:table"),
     "cluster": Table("real_clusters:table", software=()),
     "protocol": Table("simulated_clusters:table", software=()),

@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 
 import msgpack
 
-__all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "check_msgpack"]
+__all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "check_msgpack", "is_too_deep"]
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
@@ -77,12 +77,15 @@ def check_msgpack(data: bytes | memoryview, depth: int = LEVELS) -> int:
         raise ValueError("the received or stored data is malformed: the data ends in the middle of a value") from None
     except ValueError as error:
         raise ValueError(f"the received or stored data is not valid msgpack: {error!r}") from None
-    if depth < LEVELS:
-        _look_at_depth(data, depth)
+    if depth < LEVELS and is_too_deep(data, depth):
+        raise ValueError(
+            f"the received or stored data holds lists and dicts more than {depth} levels deep; use a flatter value"
+        )
     return values
 
 
-def _look_at_depth(data: bytes | memoryview, depth: int) -> None:
+def is_too_deep(data: bytes | memoryview, depth: int) -> bool:
+    """Return whether data that has passed `check_msgpack` is deeper than `depth`, which is less than `LEVELS`."""
     unpacker = _msgpack.Unpacker(max_buffer_size=len(data) + LEVELS + 5)
     # The innermost wrapping array declares the maximum length, so that it contains all the values.
     unpacker.feed(b"\x91" * (LEVELS - depth - 1) + b"\xdd\xff\xff\xff\xff")
@@ -90,8 +93,7 @@ def _look_at_depth(data: bytes | memoryview, depth: int) -> None:
     try:
         unpacker.skip()
     except _msgpack.StackError:
-        raise ValueError(
-            f"the received or stored data holds lists and dicts more than {depth} levels deep; use a flatter value"
-        ) from None
+        return True
     except _msgpack.OutOfData:
-        return
+        pass
+    return False

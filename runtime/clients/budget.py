@@ -12,14 +12,14 @@ from contextlib import asynccontextmanager
 
 from ..config import NodeConfig
 from ..flow.in_flight import InFlight, PeerAccount
-from .pace import TimeQuota
+from ..flow.time_quota import TimeQuota
 
 
 class Budget:
     """Usage shared by all connections whose credentials have the same name."""
 
-    def __init__(self, share: float) -> None:
-        """Create an unused budget. Long steps may take the fraction `share` of the event loop's time."""
+    def __init__(self, quota: TimeQuota) -> None:
+        """Create an unused budget, with the credential's `quota` of the event loop's time."""
         self.links: set[object] = set()
         self.calls = 0
         self.tells = 0
@@ -31,7 +31,7 @@ class Budget:
         """Whether connections have waited for a whole ask timeout, and no tell has ended since they began to."""
         self.bytes = 0
         """The sum of the connections' accounts: arguments of pending calls, and announced large messages."""
-        self.quota = TimeQuota(share)
+        self.quota = quota
         self._lines: dict[Hashable, asyncio.Semaphore] = {}
         self._in_line = Counter[Hashable]()
 
@@ -92,9 +92,10 @@ class Budget:
             self._give_up_timer.cancel()
             self._give_up_timer = None
 
-    def is_unused(self, now: float) -> bool:
-        """Return whether the budget equals a new one and can be discarded."""
-        return not self.links and not self.calls and not self._lines and self.quota.is_full(now)
+    @property
+    def is_unused(self) -> bool:
+        """Whether the budget equals a new one and can be discarded."""
+        return not self.links and not self.calls and not self._lines
 
 
 class ClientAccount(PeerAccount):

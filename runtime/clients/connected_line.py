@@ -32,6 +32,7 @@ from ...actors.run_handle import RunHandle, start
 from ...actors.turn import current_turn
 from ...actors.verbs import message_parts, tell
 from ...discovery.threads import LoopThread
+from ..routing.batches import BatchReader
 from .client import Client
 
 F = TypeVar("F", bound=Callable[..., object])
@@ -107,21 +108,23 @@ class ConnectedLine:
         self, method: Callable[P, AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
     ) -> Generator[R, None, None]:
         bind = _binder(method, "stream", streams=True)
-        return self._items(lambda client: bind(client)(*args, **kwargs), copy_context())
+        return self._items(lambda client: bind(client)(*args, **kwargs), copy_context(), is_query=False)
 
     def find(self, index: Index[R, V], equal: object, **options: Any) -> Generator[Found[R, V], None, None]:
         self.model.find(index, equal, **options)  # checks the arguments, and sends nothing
-        return self._items(lambda client: client.find(index, equal, **options), copy_context())
+        return self._items(lambda client: client.find(index, equal, **options), copy_context(), is_query=True)
 
     def query(self, name: str, /, *args: object, **kwargs: object) -> Any:
         return self._current().run(lambda client: getattr(client, name)(*args, **kwargs))
 
-    def _items(self, begin: Callable[[Client], AsyncIterator[R]], context: Context) -> Generator[R, None, None]:
+    def _items(
+        self, begin: Callable[[Client], AsyncIterator[R]], context: Context, *, is_query: bool
+    ) -> Generator[R, None, None]:
         session = self._current()
-        reader = _Reader(begin)
+        reader = _Reader(begin, is_query=is_query)
         try:
-            while item := session.run(reader.next, context.copy()):
-                yield item[0]
+            while items := session.run(reader.next, context.copy()):
+                yield from items
         finally:
             session.start(reader.close)  # without waiting: the garbage collector may do this on the session's thread
 
@@ -209,21 +212,19 @@ def _through(client: Client, ref: ActorRef) -> ActorRef:
 class _Reader(Generic[R]):
     """One stream, on the session's thread."""
 
-    def __init__(self, begin: Callable[[Client], AsyncIterator[R]]) -> None:
+    def __init__(self, begin: Callable[[Client], AsyncIterator[R]], *, is_query: bool) -> None:
         self._begin = begin
-        self._items: AsyncIterator[R] | None = None
+        self._is_query = is_query
+        self._batches: BatchReader[R] | None = None
 
-    async def next(self, client: Client) -> tuple[R] | tuple[()]:
-        if self._items is None:
-            self._items = self._begin(client)
-        try:
-            return (await anext(self._items),)
-        except StopAsyncIteration:
-            return ()
+    async def next(self, client: Client) -> list[R]:
+        if self._batches is None:
+            self._batches = BatchReader(self._begin(client), is_query=self._is_query)
+        return await self._batches.next()
 
     async def close(self) -> None:
-        if self._items is not None:
-            await cast("Any", self._items).aclose()
+        if self._batches is not None:
+            await self._batches.aclose()
 
 
 class _Outcome:

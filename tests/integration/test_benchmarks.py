@@ -1,6 +1,7 @@
 """The benchmarks run in one and in two processes, and report anything that they cannot measure."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -177,6 +178,14 @@ def test_the_table_of_tasks_compares_each_row_with_both_alternatives(tmp_path: P
     done = command("page", "tasks", "--quick", "--output", str(tmp_path))
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("×)") == 8
+
+
+def test_the_table_of_interfaces_times_each_value_through_each(tmp_path: Path) -> None:
+    if namespaces.run_apart(["true"]) is None:
+        pytest.skip("namespaces cannot be made here")
+    done = command("page", "interfaces", "--quick", "--output", str(tmp_path))
+    assert done.returncode == 0, done.stderr
+    assert len(re.findall(r"\d [µm]?s \|", done.stdout)) == 6 * 3
 
 
 @pytest.mark.parametrize("system", ["ringcast", "sql"])

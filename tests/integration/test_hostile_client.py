@@ -8,6 +8,7 @@ import math
 import pytest
 
 from tests.faults.hostile.client import KINDS, Plan, storm
+from tests.faults.hostile.flood import flood
 
 pytestmark = pytest.mark.slow
 
@@ -25,3 +26,9 @@ async def test_a_clients_worst_frames_are_refused_and_cost_little(monkeypatch: p
     assert figures.closed >= 10
     assert figures.grown_mib <= 128
     assert figures.factor > 0.0
+
+
+@pytest.mark.alone
+async def test_a_flooding_client_leaves_half_of_the_owners_loop_to_others() -> None:
+    [figure] = await flood(sizes=("calls of 300 records",), ways=("at both",))
+    assert figure.is_kept, figure.measured

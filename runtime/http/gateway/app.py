@@ -10,7 +10,7 @@ from typing import Any, TypeVar, cast
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import JSONResponse, Response
-from starlette.types import Message, Receive, Scope, Send
+from starlette.types import Receive, Scope, Send
 
 from ringcast.errors import EXECUTED, MAYBE_EXECUTED, ConfigError, NotAllowed, StoreError
 from ringcast.logger import get_logger
@@ -30,6 +30,7 @@ from .invocation import Backend, Invocation
 from .openapi import describe
 from .problems import INTERNAL, Errors, Problem, check_errors, problem_of, problem_of_status
 from .server_stop import watch_server
+from .uploads import Upload, UploadPlaces
 
 T = TypeVar("T")
 
@@ -59,6 +60,7 @@ class GatewayApp:
         self.access = access
         self.errors = errors
         self.max_body = max_body
+        self.upload_places = UploadPlaces()
         self.document = describe(list(endpoints.values()), errors, security)
         self.is_closing = False
 
@@ -88,7 +90,8 @@ class _Exchange:
         self._receive = receive
         self._send = send
         self._headers = _headers_of(scope)
-        self._request = Request(scope, _limited(receive, app.max_body))
+        self._upload = Upload(receive, app.max_body, app.upload_places)
+        self._request = Request(scope, self._upload.receive)
         self._is_server_stopping = watch_server(receive)
         self._user: str | None = None
         self._invocation: Invocation | None = None
@@ -100,6 +103,8 @@ class _Exchange:
             return
         except Exception as error:
             response = self._explain(error).response()
+        finally:
+            self._upload.end()
         if response is not None:
             self._app.backend.count(response.status_code)
             await response(self._scope, self._receive, self._send)
@@ -109,7 +114,7 @@ class _Exchange:
         app = self._app
         request = self._request
         who, user = await app.access.identify(request, self._headers)
-        self._user = user
+        self._user = self._upload.user = user
         app.access.admitted(request, user)
         root = self._scope.get("root_path", "").rstrip("/")
         path = own_path(self._scope).removeprefix("/")
@@ -129,8 +134,7 @@ class _Exchange:
         is_start = endpoint.has_runs and "respond-async" in self._headers.get("prefer", "").lower()
         actor = actor_name(endpoint.message.class_name, endpoint.key_from(key), "start" if is_start else None)
         await app.access.authorize(who, actor, method)
-        body = as_utf8(await self._body(endpoint))
-        invocation = Invocation(endpoint, actor.key, body, user, self._headers, app.backend.max_values())
+        invocation = await self._read_invocation(endpoint, actor.key, user)
         self._invocation = invocation
         encode = partial(_encode, endpoint)
         if endpoint.message.streams:
@@ -183,6 +187,15 @@ class _Exchange:
     def _require_method(self, methods: tuple[str, ...]) -> None:
         if self._scope["method"] not in methods:
             raise Problem(405, f"Use {' or '.join(methods)} for this path.", headers={"Allow": ", ".join(methods)})
+
+    async def _read_invocation(self, endpoint: Endpoint, key: Any, user: str) -> Invocation:
+        """Read the request, and validate it within the user's share of the event loop's time."""
+        backend = self._app.backend
+        body = as_utf8(await self._body(endpoint))
+        quota = backend.quota_of(user)
+        await quota.allowed()
+        self._upload.end()
+        return quota.charge(Invocation, endpoint, key, body, user, self._headers, backend.max_values())
 
     async def _body(self, endpoint: Endpoint) -> bytes:
         query = self._scope.get("query_string", b"")
@@ -275,18 +288,3 @@ def _headers_of(scope: Scope) -> Mapping[str, str]:
         value = raw_value.decode("latin-1")
         headers[name] = f"{headers[name]}, {value}" if name in headers else value
     return headers
-
-
-def _limited(receive: Receive, max_body: int) -> Receive:
-    """Return a `receive` that raises a 413 `Problem` once the body exceeds `max_body` bytes."""
-    size = 0
-
-    async def limited() -> Message:
-        nonlocal size
-        message = await receive()
-        size += len(message.get("body", b""))
-        if size > max_body:
-            raise Problem(413, f"The body may have at most {max_body} bytes.")
-        return message
-
-    return limited

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import re
 
-from ...codec.decoded_size import EXTENSION_VALUES
+from ...codec.decoded_size import too_many_values
 from .problems import Problem
+
+IGNORED_VALUES = 100_000
+"""How many values a body may have beyond the limit, because a model may ignore fields."""
 
 _STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
@@ -29,20 +32,17 @@ def as_utf8(body: bytes) -> bytes:
 def check_values(body: bytes, max_values: int) -> None:
     """Raise a 413 `Problem` if the text has far more than `max_values` values.
 
-    The exact limit applies to the validated arguments. This one is wider, because a model may ignore fields.
+    The exact limit applies to the validated arguments.
     """
-    if _has_too_many(body, max_values) and _has_too_many(_STRING.sub(b"", body), max_values):
-        raise too_many_values(max_values)
+    if not _has_too_many(body, max_values):
+        return
+    # Each string is a value, so those beyond the limit need not be looked at.
+    if _has_too_many(_STRING.sub(b"", body, max_values + IGNORED_VALUES), max_values):
+        raise Problem(413, str(too_many_values(max_values)))
 
 
 def _has_too_many(text: bytes, max_values: int) -> bool:
-    return text.count(b"}") + text.count(b"]") > max_values or text.count(b",") > EXTENSION_VALUES * max_values
-
-
-def too_many_values(max_values: int) -> Problem:
-    """Return the refusal of arguments that have too many values."""
-    return Problem(
-        413,
-        f"The arguments have more values than NodeConfig(client_max_values={max_values}) allows; a record counts as "
-        f"{EXTENSION_VALUES} plus its fields. Send less at once, or raise that limit on the gateway's node.",
-    )
+    if len(text) <= max_values:
+        return False
+    containers = text.count(b"}") + text.count(b"]")
+    return containers > max_values or containers + text.count(b",") + text.count(b":") > max_values + IGNORED_VALUES

@@ -14,14 +14,12 @@ from ringcast._timing.cancellation import shielded
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using
 from ...clients.client import Client
+from ...flow.time_quota import ORDINARY_SHARE, TimeQuota, TimeQuotas
 from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from ...routing.streams import StreamReader
 from .disconnects import abandon_once_sent, replace_by_tell
 from .invocation import Invocation
-
-MAX_VALUES = 1 << 16
-"""The gateway's own limit. The connected node applies its `client_max_values`, which a client is not told."""
 
 
 class ClientBackend:
@@ -30,6 +28,7 @@ class ClientBackend:
     def __init__(self, client: Client) -> None:
         """Use a client that the application starts and closes."""
         self._client = client
+        self._quotas = TimeQuotas(ORDINARY_SHARE)
         self.responses = Counter[int]()
 
     def name(self) -> str:
@@ -38,7 +37,11 @@ class ClientBackend:
 
     def max_values(self) -> int:
         """See `Backend.max_values`."""
-        return MAX_VALUES
+        return self._client._uplink.max_values
+
+    def quota_of(self, user: str) -> TimeQuota:
+        """See `Backend.quota_of`."""
+        return self._quotas.of(user)
 
     def can_serve(self, class_names: Collection[str]) -> bool:
         """Return whether the client is connected. It is not told which classes the cluster hosts."""

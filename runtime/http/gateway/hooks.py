@@ -25,4 +25,5 @@ class Default(enum.Enum):
 
 OMITTED = Default.OMITTED
 LOOPBACK_ONLY = Default.LOOPBACK_ONLY
-MAX_BODY = 1 << 20
+MAX_BODY = 16 << 20
+"""The same as the default of `client_max_message_bytes`."""

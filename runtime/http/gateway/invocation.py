@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from ....actors.messages import TIMEOUT_MAX, Message
 from ....actors.run_operations import split_operation
+from ...flow.time_quota import TimeQuota
 from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from ...routing.streams import StreamReader
@@ -97,6 +98,10 @@ class Backend(Protocol):
 
     def max_values(self) -> int:
         """Return how many values the arguments of one call may have."""
+        ...
+
+    def quota_of(self, user: str) -> TimeQuota:
+        """Return the user's quota of this event loop's time."""
         ...
 
     def can_serve(self, class_names: Collection[str]) -> bool:

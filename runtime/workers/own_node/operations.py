@@ -24,6 +24,7 @@ from ....actors.run_handle import RunHandle, start
 from ....actors.turn import running_turn, set_turn
 from ....actors.verbs import message_parts, tell
 from ...activation.placement.ownership import check_not_fenced
+from ...routing.batches import BatchReader
 from .node_line import (
     CALL,
     NEXT_ITEM,
@@ -55,10 +56,10 @@ class Operations:
 
     def __init__(self, host: Host) -> None:
         self._host = host
-        self._streams: dict[int, AsyncIterator[Any]] = {}
+        self._streams: dict[int, BatchReader[Any]] = {}
 
     async def run(self, operation: Operation, work: Context | None = None) -> Any:
-        """Return the result of an operation. A stream's item comes in a tuple, which is empty at the end.
+        """Return the result of an operation. A stream's items come in a list, which is empty at the end.
 
         `work` is the context of the job or the call for which the process is used, whichever of its threads asks.
         """
@@ -68,7 +69,7 @@ class Operations:
             self._host.router.carry.set_values(kwargs)
             return await self.run(owner, work)
         if verb == NEXT_ITEM:
-            return await self._next_item(stream, name)
+            return await self._next_items(stream, name)
 
         target = self._bound(owner)
         if name in _MAY_WAIT_FOR_JOB and verb in (CALL, OPEN_STREAM):
@@ -80,8 +81,9 @@ class Operations:
             return await start(method, *args, **kwargs)
         if verb == OPEN_STREAM:
             self._check_room_for_stream(name)
-            self._streams[stream] = _open_stream(method, args, kwargs)
-            return await self._next_item(stream, name)
+            is_query = owner is None and name == "find"
+            self._streams[stream] = BatchReader(_open_stream(method, args, kwargs), is_query=is_query)
+            return await self._next_items(stream, name)
         result = method(*args, **kwargs)
         if isinstance(result, AsyncIterator):
             raise TypeError(f"{name} streams its reply: iterate over own_node().stream(ref.{name}, …)")
@@ -126,14 +128,11 @@ class Operations:
                 node=self._host.node_id,
             )
 
-    async def _next_item(self, stream: int, name: str) -> tuple[Any, ...]:
+    async def _next_items(self, stream: int, name: str) -> list[Any]:
         if stream not in self._streams:
             what = f"the stream of {name} has ended, because the connection to its node was interrupted: open it again"
             raise CallError(what, method=name, node=self._host.node_id)
-        try:
-            return (await anext(self._streams[stream]),)
-        except StopAsyncIteration:
-            return ()
+        return await self._streams[stream].next()
 
     def _bound(self, owner: Any) -> Any:
         """Return this node's own ref or handle for the owner of a method."""
@@ -205,7 +204,7 @@ def _open_stream(method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict
     return ref._caller.stream(ref, message, args, kwargs)
 
 
-async def _close(items: AsyncIterator[Any]) -> None:
+async def _close(items: BatchReader[Any]) -> None:
     # A generator whose reader has just been cancelled may still be running, and then ends by itself.
     with contextlib.suppress(RuntimeError):
-        await cast("Any", items).aclose()
+        await items.aclose()

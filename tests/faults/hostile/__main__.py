@@ -23,6 +23,7 @@ from ringcast import run
 from ringcast.security.channels import LINKS, MEMBERSHIP
 from tests.faults.chaos.figures import Figure
 from tests.faults.hostile import client as hostile_client
+from tests.faults.hostile import flood as hostile_flood
 from tests.faults.hostile import gossip as hostile_gossip
 from tests.faults.hostile import membership as hostile_membership
 from tests.faults.hostile import parsers as hostile_bytes
@@ -141,6 +142,7 @@ CHECKS: dict[str, Callable[[int], Coroutine[Any, Any, list[Figure]]]] = {
     "gossip": gossip,
     "storm": storm,
     "client": client,
+    "flood": lambda inputs: hostile_flood.flood(),
     "queries": lambda inputs: hostile_stored.queries(),
     "runs": lambda inputs: hostile_stored.runs(),
     "rotation": rotation,

@@ -37,7 +37,6 @@ from ringcast import Actor, Client, Node, NodeConfig, Seeds, handler, run
 from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
 from ringcast.runtime.clients.call_frame import KEY_MAX
-from ringcast.runtime.clients.client_link import WEIGHED
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
 from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.transport import frames as wire
@@ -113,7 +112,7 @@ class Plan:
         quiet: Seconds of each quiet period.
         longest: Seconds after which the attacks end even if the counts are not reached, in all rounds together.
         nice: Niceness of the client's process, which in reality has its own CPU. At 19, a busy machine starves it.
-        share: The node's ``client_share``. With the default, a round mostly waits for the client's quota.
+        share: The node's ``client_share``.
         is_client: Whether the honest caller is a client with a credential of its own, instead of a member.
         is_control: Whether the attack goes to a second node instead, which shows what sharing the machine costs.
     """
@@ -235,9 +234,9 @@ KINDS: dict[str, Callable[[], bytes]] = {
     "a told message": lambda: batch(call("take", EMPTY, number=0)),
     "a large message of empty dicts": lambda: large("take", array_of(b"\x80", SEALED_MAX)),
     "a large message of numbers": lambda: large("take", array_of(b"\xcf" + b"\xff" * 8, SEALED_MAX)),
-    "as many dicts as are taken": lambda: large("take", array_of(b"\x80", LIMITS.client_max_values)),
-    "as many extensions as are taken": lambda: large("take", array_of(_TUPLE, _EXTENSIONS * len(_TUPLE))),
-    "as many extensions as nobody counts": lambda: batch(call("take", array_of(_TUPLE, WEIGHED - 8))),
+    "as many dicts as are taken": lambda: large("take", array_of(b"\x80", LIMITS.client_max_values - 8)),
+    "as many extensions as are taken": lambda: large("take", array_of(_TUPLE, (_EXTENSIONS - 8) * len(_TUPLE))),
+    "a batch full of extensions": lambda: batch(call("take", array_of(_TUPLE, CLIENT_BATCH // 2))),
     "as many small frames as are taken": lambda: batch(*([wire.CANCEL, 1, True] for _ in range(CLIENT_BATCH // 4))),
     "a large message that waits": lambda: large("sit", sealed(b"\xc6" + struct.pack("!I", 8 << 20) + bytes(8 << 20))),
     "a large message that stops": lambda: large("take", bytes(1 << 20), claimed=SEALED_MAX),

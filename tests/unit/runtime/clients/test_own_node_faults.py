@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import gc
+import itertools
 import os
 import signal
 import socket
@@ -20,6 +21,7 @@ from typing import Any, cast
 import pytest
 
 from ringcast import NOT_SENT, CallError, Node, NodeStopped, RunCancelled, WorkerLost, own_node
+from ringcast.runtime.routing.batches import BATCH_ITEMS
 from ringcast.runtime.workers.own_node import call_frames, calls, node_line, operations, worker_line
 from ringcast.runtime.workers.own_node.call_frames import BrokenFrame, frame_of, take_message
 from tests.unit.runtime.clients.workplace import (
@@ -186,7 +188,7 @@ def write_rubbish(rubbish: bytes) -> str:
     except CallError as error:
         assert "other code here has used its socket" in str(error)  # noqa: PT017
     with pytest.raises(CallError, match="the stream of count has ended"):
-        next(numbers)
+        list(itertools.islice(numbers, BATCH_ITEMS))  # the items that came with the first one are still there
     return cast(str, me.call(notes.echo, "recovered"))
 
 

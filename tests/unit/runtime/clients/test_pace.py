@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any, cast
+from unittest import mock
 
 import msgpack
 import pytest
@@ -18,8 +19,9 @@ import pytest
 from ringcast import Actor, CodecError, ConfigError, NodeConfig, submit
 from ringcast.discovery.transport.address import split_address
 from ringcast.discovery.transport.preamble import preamble
-from ringcast.runtime.clients.pace import BURST, INLINE, LONG, SLICE, Pace, TimeQuota
+from ringcast.runtime.clients.pace import INLINE, SLICE, Pace
 from ringcast.runtime.codec.decoded_size import EXTENSION_VALUES
+from ringcast.runtime.flow.time_quota import BURST, LONG, ORDINARY_SHARE, TimeQuota
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport.frames import framed
 from ringcast.security.channels import CLIENTS
@@ -147,12 +149,14 @@ async def test_long_steps_use_only_their_own_clients_quota() -> None:
     await beside.done.wait()
 
 
-@pytest.mark.usefixtures("exact_steps")
-async def test_short_steps_are_not_rationed() -> None:
-    pace, worker = Pace(), Worker(TimeQuota(0.000_001), 200, LONG / 4)
-    pace.enter(worker)
-    await worker.done.wait()
-    assert worker.quota.is_full(time.monotonic())
+async def test_short_steps_get_half_of_the_time_whatever_the_share() -> None:
+    pace, worker = Pace(), Worker(TimeQuota(0.001), 200, LONG / 4)
+    worker.quota.spend(BURST, time.monotonic())  # the burst is used up
+    began = time.monotonic()
+    with mock.patch("ringcast.runtime.clients.pace.LONG", math.inf):  # on a busy machine, any step can be long
+        pace.enter(worker)
+        await asyncio.wait_for(worker.done.wait(), 40)  # at the share, it would take 50 s
+    assert time.monotonic() - began >= 2 * 199 * LONG / 4
 
 
 async def test_inline_turns_have_their_own_time_in_each_iteration(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -175,10 +179,10 @@ async def test_inline_turns_have_their_own_time_in_each_iteration(monkeypatch: p
     assert began == [True, False, False]
     await worker.done.wait()
     assert began == [True, False, False] * 2
-    assert worker.quota.is_full(now)
+    assert worker.quota.used == pytest.approx(6 * 0.4 * SLICE)
 
 
-async def test_handshakes_and_garbage_collection_are_not_charged_to_a_client() -> None:
+async def test_handshakes_are_free_and_garbage_collection_is_not_charged_as_a_stall() -> None:
     class Greeted(Worker):
         def step(self) -> bool:
             self.quota = known
@@ -202,7 +206,7 @@ async def test_handshakes_and_garbage_collection_are_not_charged_to_a_client() -
         gc.enable()
     assert known.is_full(now)
     assert not unknown.is_full(now)
-    assert collecting.quota.is_full(now)
+    assert collecting.quota.is_full(time.monotonic() + collecting.quota.used / ORDINARY_SHARE)
 
 
 def test_the_share_is_checked() -> None:
@@ -272,9 +276,9 @@ async def test_reconnecting_does_not_reset_the_quota(tmp_path: Path) -> None:
 
 async def test_decoding_on_other_members_is_charged_to_the_client(tmp_path: Path) -> None:
     async with outside(tmp_path, remote=True) as out, out.client() as client:
-        assert await client.ref(Cart, "ann").add([1] * 7000) == 1
+        assert await client.ref(Cart, "ann").add([()] * 7000) == 1
         [link] = out.gateway._parts.client_listener.links
-        assert not link.quota.is_full(time.monotonic())
+        assert out.owner._parts.seals.quota_of(link.client).used > LONG
 
 
 async def test_extensions_count_as_several_values(tmp_path: Path) -> None:

@@ -27,7 +27,7 @@ async def test_the_shop_mounted_on_a_node(place: Place) -> None:
         await check_requests(web, "ann")
         await check_errors(web)
         problem(await web.post("/Cart/ann/note", content=f'{{"value": {"[" * 100}{"]" * 100}}}'), 422)
-        for count, status in ((5000, 204), (20_000, 413)):
+        for count, status in ((5000, 204), (260_000, 413)):
             assert (await web.post("/Cart/ann/note", json={"value": [1] * count})).status_code == status
         assert (await web.get("/openapi.json")).json()["servers"] == [{"url": "/actors"}]
     assert [letter.method for letter in place.node.dead_letters] == ["crash"]

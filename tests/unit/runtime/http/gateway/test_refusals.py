@@ -52,8 +52,8 @@ async def test_malformed_requests(node: Node) -> None:
         problem(await web.get("/Cart/1/note"), 405)
         problem(await web.get("/Cart/1/feed", headers={"Accept": "application/json"}), 406)
         problem(await web.get("/Cart/1/who", headers={"Accept": "text/event-stream"}), 406)
-        problem(await web.post("/Cart/1/note", content=b"{}".ljust(1 << 20)), 503)
-        problem(await web.post("/Cart/1/note", content=b"{}".ljust((1 << 20) + 1)), 413)
+        problem(await web.post("/Cart/1/note", content=b"{}".ljust(16 << 20)), 503)
+        assert "max_body" in problem(await web.post("/Cart/1/note", content=b"{}".ljust((16 << 20) + 1)), 413)
         problem(await web.post("/Cart/1/note", content=b"{}", headers={"Origin": "http://other.example"}), 403)
         problem(await web.post("/Cart/1/note", headers={"Origin": "http://test"}), 503)
 
