@@ -24,7 +24,7 @@ from . import approvals, events, runs
 from .access import GatewayAccess
 from .bodies import as_utf8
 from .disconnects import until_disconnected
-from .docs_page import docs_page
+from .docs_page import docs_page, sign_in_page
 from .endpoints import Endpoint
 from .invocation import Backend, Invocation
 from .openapi import describe
@@ -33,6 +33,8 @@ from .server_stop import watch_server
 from .uploads import Upload, UploadPlaces
 
 T = TypeVar("T")
+
+_DOCS = ("docs", "docs/")
 
 
 class GatewayApp:
@@ -102,12 +104,18 @@ class _Exchange:
         except ClientDisconnect:
             return
         except Exception as error:
-            response = self._explain(error).response()
+            problem = self._explain(error)
+            is_signing_in = self._user is None and self._is_browser_at_docs()
+            response = sign_in_page(self._app.document, problem) if is_signing_in else problem.response()
         finally:
             self._upload.end()
         if response is not None:
             self._app.backend.count(response.status_code)
             await response(self._scope, self._receive, self._send)
+
+    def _is_browser_at_docs(self) -> bool:
+        is_docs = self._scope["method"] == "GET" and own_path(self._scope).removeprefix("/") in _DOCS
+        return is_docs and "text/html" in self._headers.get("accept", "").lower()
 
     async def _respond(self) -> Response | None:
         """Return the response, or None after sending a stream."""
@@ -118,10 +126,12 @@ class _Exchange:
         app.access.admitted(request, user)
         root = self._scope.get("root_path", "").rstrip("/")
         path = own_path(self._scope).removeprefix("/")
-        if path in ("openapi.json", "docs"):
+        if path == "openapi.json" or path in _DOCS:
             self._require_method(("GET", "HEAD"))
             document = {**app.document, "servers": [{"url": root or "/"}]}
-            return docs_page(document) if path == "docs" else JSONResponse(document)
+            return (
+                docs_page(document, has_script=self._is_browser_at_docs()) if path in _DOCS else JSONResponse(document)
+            )
         class_name, _, rest = path.partition("/")
         key, _, method = rest.rpartition("/")  # a key may contain slashes
         if not key or (endpoint := app.endpoints.get((class_name, method))) is None:
