@@ -4,7 +4,8 @@
     python examples/auction.py [--seconds 30] [--port 8000]
 
 Open the printed address to watch three bots, and to bid against them. Halfway, the lot's node is killed. Expect a last
-line that ends with ``every accepted bid is stored, and the page showed the result``.
+line that ends with ``every accepted bid is stored, and the page showed the result``. If you have opened the page,
+its server then stays until Ctrl-C.
 
 The lot is a durable actor, closed by a reminder. It publishes each change to a topic, which happens only once the
 change is saved. The web server subscribes for each open page, and passes the messages on as server-sent events.
@@ -35,25 +36,49 @@ from fastapi.responses import HTMLResponse, StreamingResponse
 from ringcast import At, CallError, DurableActor, Node, Seeds, StoreError, handler, run, using
 
 PAGE = """<!doctype html><html lang="en"><meta charset="utf-8"><title>Auction</title>
-<body style="font: 1.2rem system-ui; max-width: 30rem; margin: 4rem auto">
+<meta name="viewport" content="width=device-width, initial-scale=1"><link rel="icon" href="data:,">
+<style>input, button { font: inherit; margin: .3rem 0 }</style>
+<body style="font: 1.2rem system-ui; max-width: 30rem; margin: 3rem auto; padding: 0 1rem; overflow-wrap: anywhere">
 <h1>A walnut writing desk</h1><h2 id="price" aria-live="polite">Connecting…</h2>
-<label>Your name <input id="who" value="guest" maxlength="40"></label> <button id="raise" disabled>Bid 50 more</button>
-<p id="answer"></p>
+<form id="form"><label>Your name <input id="who" value="guest" maxlength="40" size="12" pattern=".*[^ ].*" required>
+</label> <button id="raise" disabled>Bid 50 more</button></form>
+<p id="answer" role="status"></p>
 <script>
 const $ = id => document.getElementById(id), events = new EventSource("events");
-let now;
+let now, mine;  // the standing, and this page's last bid
+function outcome() {
+  if (now.price === mine.price && now.bidder === mine.bidder) return "Your bid was accepted.";
+  if (mine.reply === "pending") return "Sending your bid…";
+  if (mine.reply === "lost") return "Your bid got no answer, and is not the highest.";
+  if (mine.reply === "refused") return "Your bid was refused.";
+  return now.price > mine.price ? "You were outbid." : "Your bid was accepted.";
+}
+function show() {
+  $("price").textContent = `${now.is_sold ? "Sold to" : "Highest bid:"} ${now.bidder}, ${now.price}`;
+  $("answer").textContent = mine ? outcome() : "";
+  $("raise").disabled = now.is_sold || mine?.reply === "pending";
+}
 events.onmessage = event => {
   now = JSON.parse(event.data);
-  $("price").textContent = `${now.is_sold ? "Sold to" : "Highest bid:"} ${now.bidder}, ${now.price}`;
-  $("raise").disabled = now.is_sold;
+  show();
   if (now.is_sold) events.close();
 };
-$("raise").onclick = async () => {
-  const body = JSON.stringify({bidder: $("who").value, price: now.price + 50});
-  const reply = await fetch("bids", {method: "POST", headers: {"content-type": "application/json"}, body});
-  $("answer").textContent = reply.ok && await reply.json() ? "Your bid was accepted." : "Your bid was refused.";
+$("who").value = sessionStorage.who ?? "guest";
+$("who").oninput = () => sessionStorage.who = $("who").value;
+$("raise").onclick = event => event.detail < 2;  // the second click of a double click is no bid
+$("form").onsubmit = async event => {
+  event.preventDefault();
+  const bid = {bidder: $("who").value.trim(), price: now.price + 50};
+  mine = {...bid, reply: "pending"};
+  show();
+  mine.reply = await fetch("bids", {method: "POST", headers: {"content-type": "application/json"},
+                                    body: JSON.stringify(bid)})
+    .then(async reply => reply.status >= 500 ? "lost" : reply.ok && await reply.json() ? "accepted" : "refused")
+    .catch(() => "lost");
+  show();
 };
 </script></html>"""
+Bidder = Annotated[str, Body(pattern=r"\S", max_length=40)]
 
 
 @dataclass(frozen=True, order=True)
@@ -103,12 +128,17 @@ class Site:
         self.lot = node.ref(Lot, key)
         self.topic = node.topic(f"lot {key}", Standing)
         self.accepted: list[tuple[int, str]] = []
+        self.has_visitor = False
         self.app = FastAPI()
-        self.app.get("/")(lambda: HTMLResponse(PAGE))
+        self.app.get("/")(self.page)
         self.app.get("/events")(lambda: StreamingResponse(self.events(), media_type="text/event-stream"))
         self.app.post("/bids")(self.bid)
 
-    async def bid(self, bidder: Annotated[str, Body(max_length=40)], price: Annotated[int, Body(lt=10**9)]) -> bool:
+    async def page(self) -> HTMLResponse:
+        self.has_visitor = True
+        return HTMLResponse(PAGE)
+
+    async def bid(self, bidder: Bidder, price: Annotated[int, Body(lt=10**9)]) -> bool:
         once = using(self.lot, idempotency_key=uuid.uuid4().hex)  # makes it safe to repeat the bid
         while True:
             with contextlib.suppress(CallError, StoreError):
@@ -142,7 +172,6 @@ async def bot(name: str, address: str) -> Standing:
                 await web.post("/bids", json={"bidder": name, "price": shown[-1].price + random.randint(1, 9)})
 
     async with httpx.AsyncClient(base_url=address, timeout=60, trust_env=False) as web, asyncio.TaskGroup() as tasks:
-        (await web.get("/")).raise_for_status()
         tasks.create_task(keep_bidding())
         async with web.stream("GET", "/events") as events:
             async for line in events.aiter_lines():
@@ -160,7 +189,7 @@ async def serve(cluster: str, seed: str, store: str) -> None:
 async def start(stack: contextlib.AsyncExitStack, *arguments: str) -> tuple[str, asyncio.subprocess.Process]:
     command = [sys.executable, __file__, "--serve", *arguments]
     pipe = asyncio.subprocess.PIPE
-    process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe)
+    process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, start_new_session=True)
     assert process.stdin is not None
     assert process.stdout is not None
     stack.push_async_callback(process.wait)
@@ -169,7 +198,7 @@ async def start(stack: contextlib.AsyncExitStack, *arguments: str) -> tuple[str,
 
 
 async def main(seconds: float, port: int) -> int:
-    async with asyncio.timeout(seconds + 100), contextlib.AsyncExitStack() as stack:
+    async with asyncio.timeout(seconds + 100) as limit, contextlib.AsyncExitStack() as stack:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", port)))
         address = f"http://127.0.0.1:{listener.getsockname()[1]}"
         store = f"sqlite:///{stack.enter_context(tempfile.TemporaryDirectory())}/auction.db"
@@ -189,12 +218,13 @@ async def main(seconds: float, port: int) -> int:
             workers[(await node.locate(site.lot)).id].kill()
             print(f"killed the lot's node after {len(site.accepted)} bids", flush=True)
             shown = set(await asyncio.gather(*bots))
-            server.should_exit = True
-        stored = await site.lot.bids()
-    price, bidder = stored[-1]
-    is_right = stored == sorted(site.accepted) and shown == {Standing(price, bidder, True)}
-    verdict = "every accepted bid is stored, and the page showed the result" if is_right else "THE RESULT IS WRONG"
-    print(f"sold to {bidder!r} for {price} after {len(stored)} bids: {verdict}")
+            stored = await site.lot.bids()
+            price, bidder = stored[-1]
+            is_right = stored == sorted(site.accepted) and shown == {Standing(price, bidder, True)}
+            verdict = "every accepted bid is stored, and the page showed the result" if is_right else "WRONG RESULT"
+            print(f"sold to {bidder!r} for {price} after {len(stored)} bids: {verdict}", flush=True)
+            limit.reschedule(None)
+            server.should_exit = not site.has_visitor  # who may want to reload the result
     return 0 if is_right else 1
 
 
@@ -207,4 +237,5 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=float, default=30.0)
     parser.add_argument("--port", type=int, default=0, help="default: any free port")
     given = parser.parse_args()
-    sys.exit(run(main(given.seconds, given.port)))
+    with contextlib.suppress(KeyboardInterrupt):
+        sys.exit(run(main(given.seconds, given.port)))

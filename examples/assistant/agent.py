@@ -6,7 +6,7 @@ from typing import Any
 
 from pydantic_ai import Agent, Tool
 
-from ringcast import current_run
+from ringcast import RunCancelled, current_run
 from ringcast.pydantic_ai import RingcastDurability
 
 from .models import chosen_model
@@ -23,8 +23,15 @@ async def refund(cents: int) -> str:
     """Pay the user back."""
     run = current_run()
     assert run is not None
-    # A step that is a handler of a durable actor takes effect exactly once, with the rows that it writes.
-    total = await run.step(run.numbered("refund"), run.context.ref(Refunds, run.context.key).pay, cents)
+    refunds = run.context.ref(Refunds, run.context.key)
+    before = await run.step(run.numbered("total"), refunds.total)
+    try:
+        # A step that is a handler of a durable actor takes effect exactly once, with the rows that it writes.
+        total = await run.step(run.numbered("refund"), refunds.pay, cents)
+    except RunCancelled:  # Stop may have cut off only the reply, and the user must then hear of the payment.
+        total = await run.step(run.numbered("total"), refunds.total)
+        if total == before:
+            raise
     return f"I have refunded {cents} cents, and {total} in all."
 
 

@@ -53,14 +53,19 @@ class Chat(DurableActor[None], name="assistant.Conversation"):
             try:
                 result = await self.agent.run(text, message_history=history)  # each model call and tool call is a step
             except RunCancelled:
-                # Its tools may have acted, which the model must know when it gets the next question.
+                # Its tools may have acted, which the user must see, and the model must know for the next question.
                 earlier = {None, *(message.run_id for message in history)}
                 new = [message for message in messages if message.run_id not in earlier]
+                parts = [part for message in new for part in message.parts if isinstance(part, ToolReturnPart)]
+                await self.context.step("report", self._report, [part.model_response_str() for part in parts])
                 stopped = ModelMessagesTypeAdapter.dump_json(with_all_results(new))
                 await self.context.step("remember", self._remember, stopped, 0)
                 raise
         await self.context.step("remember", self._remember, result.new_messages_json(), result.usage.total_tokens)
         return result.output
+
+    async def _report(self, results: list[str]) -> None:
+        self.context.emit({"type": "CUSTOM", "name": "results", "value": results})
 
     async def _remember(self, exchange: bytes, tokens: int) -> None:
         await self.exchanges.append(exchange)

@@ -42,3 +42,7 @@ class Refunds(DurableActor[int], name="assistant.Refunds"):
             await connection.execute("INSERT INTO refunds (chat, cents) VALUES ($1, $2)", self.context.key, cents)
         self.state += cents
         return self.state
+
+    async def total(self) -> int:
+        """Return the sum. This is not `read_only`, so that it waits for a payment that is under way."""
+        return self.state

@@ -7,7 +7,7 @@ from fastapi import Body, FastAPI, Header
 from fastapi.responses import FileResponse, StreamingResponse
 from pydantic_ai import Agent
 
-from ringcast import Node, RunHandle
+from ringcast import Node, RunHandle, using
 
 from .accounts import Account
 from .agent import open_agent
@@ -15,6 +15,9 @@ from .chats import Chat
 from .inbox import inbox_routes
 from .refunds import Database, open_database
 from .streams import as_ag_ui, as_text
+
+Question = Annotated[str, Body(embed=True, max_length=10_000)]
+Key = Annotated[str | None, Header(min_length=1, max_length=100)]  # a question that is sent again keeps its key
 
 
 def create_app(node: Node) -> FastAPI:
@@ -30,8 +33,8 @@ def create_app(node: Node) -> FastAPI:
         return await node.ref(Chat, name).recent()
 
     @app.post("/chats/{name}")
-    async def say(name: str, text: Annotated[str, Body(embed=True, max_length=10_000)]) -> str:
-        return await node.ref(Chat, name).ask(text)
+    async def say(name: str, text: Question, idempotency_key: Key = None) -> str:
+        return await using(node.ref(Chat, name), idempotency_key=idempotency_key).ask(text)
 
     @app.get("/chats/{name}/answers/{id}")
     async def follow(name: str, id: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:

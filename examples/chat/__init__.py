@@ -1,7 +1,7 @@
 """A chat with history, who is online and who is typing, which loses no line when a worker is killed.
 
     pip install fastapi uvicorn websockets
-    uvicorn --app-dir examples --workers 3 chat.web:app --timeout-worker-healthcheck 60
+    uvicorn --app-dir examples --workers 3 chat.web:app
 
 Open the address that uvicorn prints in two windows, and join. The foot of the page shows the process that holds its
 socket, and the one that has the room. ``kill -9`` either: the page continues from its position, and the list of users

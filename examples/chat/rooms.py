@@ -11,7 +11,7 @@ LINES_KEPT = 1000
 @dataclass
 class Line:
     id: str
-    """Chosen by the author's page, which sends the line again until it sees this id come back."""
+    """Chosen by the author's page, which sends the line again until it hears that this id is stored."""
     author: str
     text: str
 

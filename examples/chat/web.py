@@ -20,9 +20,10 @@ from .rooms import Line, Room, User
 node = Node()
 app = FastAPI(lifespan=node.lifespan)
 
+LINES_SHOWN = 50
 ROOM_NAME = r"^[A-Za-z0-9_-]{1,40}$"
 RoomName = Annotated[str, Path(pattern=ROOM_NAME)]
-UserName = Annotated[str, Query(min_length=1, max_length=20)]
+UserName = Annotated[str, Query(pattern=r"\S", max_length=20)]
 
 
 class Say(BaseModel):
@@ -56,7 +57,7 @@ async def talk(socket: WebSocket, name: str, user: UserName, after: str = "") ->
     room = node.ref(Room, name)
     online = node.presence(f"rooms/{name}", User)
     try:
-        lines = node.follow(room, Room.history, after=after, last=50)
+        lines = node.follow(room, Room.history, after=after, last=LINES_SHOWN)
     except ValueError:
         raise WebSocketException(status.WS_1008_POLICY_VIOLATION, "not a position") from None
 
@@ -64,7 +65,7 @@ async def talk(socket: WebSocket, name: str, user: UserName, after: str = "") ->
     try:
         async with lines, online.enter(User(user)) as me, online.subscribe() as users:
             # With this position, a page that is cut off before its first line misses none either.
-            await socket.send_json({"pid": os.getpid(), "position": lines.position})
+            await socket.send_json({"pid": os.getpid(), "position": lines.position, "last": LINES_SHOWN})
             await until_one_ends(send_lines(socket, lines), send_users(socket, users), receive(socket, room, user, me))
     except WebSocketDisconnect:
         pass
@@ -92,6 +93,7 @@ async def receive(socket: WebSocket, room: Room, user: str, me: Present[User]) -
         else:
             # The key makes it safe to repeat the call, both here and from a page that has reconnected.
             await retry(using(room, idempotency_key=message.id).say, Line(message.id, user, message.text))
+            await socket.send_json({"stored": message.id})  # A repeated line may be too old to come back to the page.
 
 
 async def until_one_ends(*loops: Coroutine[Any, Any, None]) -> None:

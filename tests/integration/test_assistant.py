@@ -19,9 +19,9 @@ from typing import Any
 import httpx
 import psycopg
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Page, Route, expect
 
-from ringcast import Node, RunHandle, StepInterrupted
+from ringcast import Node, RunHandle, StepInterrupted, ag_ui
 from ringcast.testing import cluster, simulated
 from tests.integration.agents.provider import serve
 from tests.integration.web.processes import browser_page
@@ -125,6 +125,31 @@ async def test_a_stopped_answer_stays_in_the_history(monkeypatch: pytest.MonkeyP
             assert await chat.interrupt() == 1
         assert await chat.answer("next") == "fine"
     assert sent[-1] == ["both", "call", "call", "The mail was sent.", "The user has stopped this call."] * 2 + ["next"]
+
+
+@simulated
+async def test_whenever_a_refund_is_stopped_its_followers_hear_whether_it_was_paid() -> None:
+    from pydantic_ai import Agent
+
+    from examples.assistant import agent, chats, refunds
+
+    outcomes: set[int] = set()
+    async with cluster(2, provide={Agent: agent.open_agent, refunds.Database: refunds.open_database}) as c:
+        await c.degrade_store(delay=0.05)
+        for wait_ms in range(0, 600, 10):
+            chat = c.ref(chats.Chat, str(wait_ms))
+            run = RunHandle(chat.answer, await chat.ask("refund 500"))
+            await asyncio.sleep(5)
+            [approval] = await run.approvals()
+            approving = asyncio.ensure_future(run.approve(approval.name))
+            await asyncio.sleep(wait_ms / 1000)
+            assert await chat.interrupt() == 1
+            await asyncio.gather(approving, asyncio.sleep(5), return_exceptions=True)
+            [told] = [event["value"] async for event in ag_ui.follow(run) if event["type"] == "CUSTOM"]
+            paid = await c.ref(refunds.Refunds, str(wait_ms)).total()
+            assert told == (["I have refunded 500 cents, and 500 in all."] if paid else []), wait_ms
+            outcomes.add(paid)
+    assert outcomes == {0, 500}
 
 
 @contextlib.contextmanager
@@ -286,3 +311,122 @@ def test_a_refund_is_approved_in_the_inbox_after_a_kill_and_written_once() -> No
         expect(inbox.locator("li")).to_have_count(0)
         with psycopg.connect(database.address) as connection:
             assert connection.execute("SELECT cents FROM refunds").fetchall() == [(950,)]
+
+
+@pytest.fixture
+def page(tmp_path: Path) -> Iterator[Page]:
+    """The first chat, on one worker. The page must have no error in its script."""
+    expect.set_options(timeout=LIMIT * 1000)
+    port = free_port()
+    problems: list[object] = []
+    with processes(RINGCAST_STORE=f"sqlite:///{tmp_path}/chats.db") as start, browser_page() as page:
+        start("uvicorn", "assistant.web:app", "--port", str(port), "--log-level", "warning")
+        wait_for_nodes(f"http://127.0.0.1:{port}", 1)
+        page.on("pageerror", lambda error: problems.append(error))
+        page.goto(f"http://127.0.0.1:{port}/")
+        yield page
+    assert problems == []
+
+
+def send(page: Page, text: str) -> None:
+    page.get_by_label("Message").fill(text)
+    page.get_by_label("Message").press("Enter")
+
+
+def stored_questions(page: Page, chat: str) -> list[str]:
+    return [text for _, text in page.evaluate("async chat => (await fetch(`chats/${chat}`)).json()", chat)]
+
+
+def test_a_stopped_answer_says_that_its_refund_was_paid(page: Page) -> None:
+    answers = page.locator("li.assistant")
+    send(page, "refund 1")
+    expect(answers.first).to_have_attribute("data-problem", "Waiting for an approval.")
+    page.get_by_role("button", name="Stop").click()
+    expect(answers.first).to_have_attribute("data-problem", "Stopped.")
+
+    send(page, "refund 500")
+    expect(answers.nth(1)).to_have_attribute("data-problem", "Waiting for an approval.")
+    with page.expect_popup() as opened:
+        page.get_by_role("link", name="inbox").click()
+    # The page stops the answer by itself at its first word, because a test on a busy machine could come too late.
+    answers.nth(1).evaluate("""answer => new MutationObserver((_, observer) => {
+        if (answer.textContent) observer.disconnect(), document.querySelector("#stop").click();
+    }).observe(answer, { childList: true })""")
+    opened.value.get_by_role("button", name="Approve").click()
+    for _ in ("at once", "after a reload"):
+        expect(answers.nth(1)).to_have_attribute("data-problem", "Stopped.")
+        expect(answers.nth(1)).to_contain_text("I have refunded 500 cents, and 500 in all.")
+        expect(answers.first).to_have_text("")
+        page.reload()
+
+
+def test_the_page_follows_its_address_to_another_chat(page: Page) -> None:
+    send(page, "long " * 100)
+    expect(page.locator("li.assistant")).to_contain_text("You said")
+    for name in ("second", "a/b"):
+        page.evaluate("name => location.hash = name", name)
+        expect(page.locator("li")).to_have_count(0)
+        send(page, name)
+        expect(page.locator("li")).to_have_text([name, f"You said: {name}"])
+    assert (stored_questions(page, "first"), stored_questions(page, "second")) == (["long " * 100], ["second"])
+
+
+def test_a_question_stays_in_its_box_until_it_is_stored_and_is_asked_once(page: Page) -> None:
+    box, status = page.get_by_label("Message"), page.get_by_role("status")
+    page.context.set_offline(True)
+    send(page, "mail x")
+    expect(status).to_have_text("The service is away. Try again.")
+    expect(box).to_have_value("mail x")
+    page.context.set_offline(False)
+
+    def lose_the_reply(route: Route) -> None:
+        route.fetch()
+        route.abort()
+
+    page.route("**/chats/first", lambda route: lose_the_reply(route) if route.request.post_data else route.fallback())
+    box.press("Enter")
+    expect(page.locator("li")).to_have_text(["mail x", "The mail was sent."])
+    expect(box).to_have_value("mail x")
+    page.unroute_all(behavior="wait")
+    box.press("Enter")
+    expect(box).to_have_value("")
+    assert stored_questions(page, "first") == ["mail x"]
+
+    send(page, "mail x")  # This one is meant as a second mail.
+    expect(page.locator("li")).to_have_text(["mail x", "The mail was sent."] * 2)
+    assert stored_questions(page, "first") == ["mail x"] * 2
+
+
+def test_the_page_shows_other_windows_questions_scrolls_and_explains_a_refusal(page: Page) -> None:
+    page.set_viewport_size({"width": 375, "height": 500})
+    for number in range(8):
+        httpx.post(f"{page.url}chats/first", json={"text": str(number)}, trust_env=False, timeout=LIMIT)
+    expect(page.locator("li").last).to_have_text("You said: 7")
+    expect(page.locator("li").last).to_be_in_viewport()
+    send(page, "x" * 10_001)
+    expect(page.get_by_role("status")).to_have_text("String should have at most 10000 characters.")
+
+
+def test_an_inbox_that_cannot_load_does_not_say_that_nothing_waits(page: Page) -> None:
+    page.route("**/inbox/approvals", lambda route: route.fulfill(status=500))
+    page.goto(f"{page.url}inbox")
+    expect(page.locator("#note")).to_contain_text("could not be loaded")
+    page.unroute_all()
+    expect(page.locator("#note")).to_have_text("Nothing waits for you.")
+
+
+def test_the_documented_command_ends_while_a_page_waits_for_an_approval(tmp_path: Path) -> None:
+    lines = (EXAMPLES / "assistant/__init__.py").read_text().splitlines()
+    [command] = [line.split() for line in lines if line.startswith("    uvicorn ")]
+    port = free_port()
+    url = f"http://127.0.0.1:{port}"
+    with processes(RINGCAST_STORE=f"sqlite:///{tmp_path}/chats.db") as start, browser_page() as page:
+        server = start(*command, f"--port={port}", "--log-level=critical", "--timeout-worker-healthcheck=40")
+        wait_for_nodes(url, 3)
+        page.goto(url)
+        send(page, "refund 5")
+        expect(page.locator("li.assistant")).to_have_attribute(
+            "data-problem", "Waiting for an approval.", timeout=LIMIT * 1000
+        )
+        os.killpg(server.pid, signal.SIGINT)
+        server.wait(40)

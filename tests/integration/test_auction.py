@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import socket
 import subprocess
 import sys
@@ -10,6 +12,7 @@ from pathlib import Path
 
 import pytest
 import uvicorn
+from playwright.sync_api import expect
 
 from ringcast import Node
 from tests.unit.runtime.places import new_cluster
@@ -27,6 +30,29 @@ def test_the_auction_survives_the_loss_of_its_node() -> None:
     assert sold.endswith("every accepted bid is stored, and the page showed the result")
 
 
+def test_a_visitor_can_reload_the_result_until_ctrl_c() -> None:
+    from tests.integration.web.processes import browser_page
+
+    command = [sys.executable, EXAMPLE, "--seconds", "8"]
+    pipe = subprocess.PIPE
+    with (
+        browser_page() as page,
+        subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True, start_new_session=True) as auction,
+    ):
+        assert auction.stdout is not None
+        try:
+            page.goto(auction.stdout.readline().split()[-1])
+            auction.stdout.readline()
+            assert auction.stdout.readline().endswith("the page showed the result\n")
+            page.wait_for_timeout(1000)  # a server that stops would be gone by now
+            page.reload()
+            expect(page.locator("#price")).to_contain_text("Sold to", timeout=60_000)
+            os.killpg(auction.pid, signal.SIGINT)
+            assert auction.communicate(timeout=60) == ("", "")
+        finally:
+            auction.kill()
+
+
 async def test_the_page_bids_and_updates_itself_in_a_browser(tmp_path: Path) -> None:
     from examples.auction import Site
     from tests.integration.web.processes import browser_page
@@ -41,8 +67,27 @@ async def test_the_page_bids_and_updates_itself_in_a_browser(tmp_path: Path) -> 
             page.get_by_label("Your name").fill("<b>bob</b>")
             page.get_by_role("button").click()
             page.get_by_text("Your bid was accepted.").wait_for()
+            page.reload()
+            expect(page.get_by_label("Your name")).to_have_value("<b>bob</b>")
+            page.get_by_role("button").dblclick(delay=100)
+            page.get_by_text("Highest bid: <b>bob</b>, 107").wait_for()
+            page.get_by_text("Your bid was accepted.").wait_for()
+            assert asyncio.run_coroutine_threadsafe(site.lot.bid("ann", 110), loop).result()
+            page.get_by_text("You were outbid.").wait_for()
+
+            page.route("**/bids", lambda route: route.abort(), times=1)
+            page.get_by_role("button").click()
+            page.get_by_text("Your bid got no answer, and is not the highest.").wait_for()
+            page.get_by_label("Your name").fill(" ")
+            page.get_by_role("button").click()
+            assert page.request.post(f"{page.url}bids", data={"bidder": " ", "price": 999}).status == 422
+            page.get_by_label("Your name").fill("<b>bob</b>")
+            page.route("**/bids", lambda route: (route.fetch(), route.abort()), times=1)  # only the reply is lost
+            page.get_by_role("button").click()
+            page.get_by_text("Your bid was accepted.").wait_for()
+            assert [price for price, _ in site.accepted] == [57, 107, 160]
             asyncio.run_coroutine_threadsafe(site.lot.close(), loop).result()
-            page.get_by_text("Sold to <b>bob</b>, 57").wait_for()
+            page.get_by_text("Sold to <b>bob</b>, 160").wait_for()
             assert page.get_by_role("button").is_disabled()
 
     loop, store = asyncio.get_running_loop(), f"sqlite:///{tmp_path}/auction.db"

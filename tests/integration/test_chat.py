@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import signal
 import time
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from playwright.sync_api import Page, expect
+from playwright.sync_api import Page, WebSocketRoute, expect
 from websockets.exceptions import ConnectionClosedError, InvalidStatus
 from websockets.sync.client import connect
 
@@ -41,7 +42,8 @@ def wait_for_nodes(url: str, count: int) -> int:
 def serving(folder: Path, workers: int) -> Generator[str]:
     """Run the example, and yield its address. Uvicorn replaces a worker that is killed."""
     port = free_port()
-    # If a worker dies during its health check, uvicorn waits out that timeout. So it must be well below `LIMIT`.
+    # A busy machine needs a longer health check than the default. But if a worker dies during one, uvicorn waits out
+    # that timeout. So it must be well below `LIMIT`.
     options = f"--workers={workers}", "--timeout-worker-healthcheck=40", f"--port={port}", "--log-level=error"
     with processes(RINGCAST_STORE=f"sqlite:///{folder}/chat.db") as start:
         start("uvicorn", "chat.web:app", *options)
@@ -188,3 +190,86 @@ def test_on_a_phone_one_can_type_and_read_older_lines(page: Page) -> None:
     say(page, "one more")
     expect(lines).to_have_count(21)
     assert page.locator("#lines").evaluate("list => list.scrollTop") == 0
+
+
+class Cable:
+    """Stands between a page and its sockets, and can lose what either side sends."""
+
+    def __init__(self, page: Page) -> None:
+        self.loses_lines = False
+        self.loses_replies = False
+        self.lost = ""
+        page.route_web_socket("**/rooms/**", self._connect)
+        page.reload()
+        expect(page.locator("#online li")).to_have_text([ANN])
+
+    def _connect(self, socket: WebSocketRoute) -> None:
+        server = socket.connect_to_server()
+        socket.on_message(lambda message: None if self.loses_lines else server.send(message))
+        server.on_message(lambda message: self._lose(message) if self.loses_replies else socket.send(message))
+
+    def _lose(self, reply: str | bytes) -> None:
+        self.lost += str(reply)
+
+
+def say_as_bob(page: Page, count: int) -> None:
+    with connect(page.url.replace("http", "ws") + "rooms/lobby?user=bob", proxy=None, max_queue=None) as socket:
+        for number in range(count):
+            socket.send(json.dumps({"id": f"{number:032x}", "text": str(number)}))
+        while json.loads(socket.recv(LIMIT)).get("stored") != f"{count - 1:032x}":
+            pass
+
+
+@pytest.mark.parametrize("detour", ["a reload", "another room"])
+def test_an_unsent_line_stays_visible_and_arrives_after(detour: str, page: Page) -> None:
+    cable = Cable(page)
+    cable.loses_lines = True
+    say(page, "<b>nearly</b> lost")
+    expect(page.locator("#unsent li")).to_have_text(["Not sent yet: <b>nearly</b> lost"])
+    if detour == "a reload":
+        cable.loses_lines = False
+        page.reload()
+    else:
+        page.evaluate("location.hash = 'garden'")
+        expect(page.get_by_role("heading", name="Chat: garden")).to_be_visible()
+        expect(page.locator("#unsent li")).to_have_count(0)
+        cable.loses_lines = False
+        page.go_back()
+    expect(page.locator("#lines li")).to_have_text([f"{ANN}: <b>nearly</b> lost"])
+    expect(page.locator("#unsent li")).to_have_count(0)
+
+
+def test_a_stored_line_that_is_too_old_to_be_shown_is_neither_repeated_nor_unsent(page: Page) -> None:
+    cable = Cable(page)
+    expect(page.locator("#older")).to_be_hidden()
+    cable.loses_replies = True
+    say(page, "early")
+    while "early" not in cable.lost:
+        page.wait_for_timeout(20)
+    say_as_bob(page, 60)
+    expect(page.locator("#unsent li")).to_have_count(1)
+    page.goto("about:blank")
+    cable.loses_replies = False
+    page.go_back()
+    expect(page.locator("#lines li")).to_have_text([f"bob: {number}" for number in range(10, 60)])
+    expect(page.locator("#unsent li")).to_have_count(0)
+    expect(page.get_by_text("Only the last 50 lines")).to_be_visible()
+
+
+def test_names_are_not_blank_are_listed_once_and_go_with_the_server(tmp_path: Path) -> None:
+    expect.set_options(timeout=LIMIT * 1000)
+    with browser_pages(2) as (first, second):
+        with serving(tmp_path, workers=1) as url:
+            join(first, url, "  ")
+            expect(first.get_by_role("button", name="Join")).to_be_visible()
+            blank = url.replace("http", "ws") + "/rooms/lobby?user=%20"
+            with pytest.raises(InvalidStatus, match="403"), connect(blank, proxy=None):
+                pass
+            join(first, url, BOB)
+            expect(first.locator("#online li")).to_have_text([BOB])
+            join(second, url, f" {BOB} ")
+            expect(second.locator("#online li")).to_have_text([BOB])
+            second.set_viewport_size({"width": 375, "height": 667})
+            assert second.locator("#lines").evaluate("list => list.offsetWidth") > 300
+        expect(first.get_by_role("status")).to_have_text("connecting")
+        expect(first.locator("#online li")).to_have_count(0)
