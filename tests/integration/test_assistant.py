@@ -282,9 +282,9 @@ def test_a_refund_is_approved_in_the_inbox_after_a_kill_and_written_once() -> No
     with postgresql_server() as database, processes(RINGCAST_STORE=database.address) as start, browser_page() as page:
         first = start(*server)
         wait_for_nodes(url, 1)
-        page.set_viewport_size({"width": 1100, "height": 500})
+        page.set_viewport_size({"width": 1100, "height": 560})
         page.goto(f"{url}/status")
-        frame = "<iframe src='{}' style='width: 49%; height: 470px; border: 1px solid #ccc'></iframe>"
+        frame = "<iframe src='{}' style='width: 49%; height: 530px; border: 1px solid #ccc'></iframe>"
         page.set_content(frame.format(f"{url}/#ann") + " " + frame.format(f"{url}/inbox"))
         chat, inbox = page.frame_locator("iframe >> nth=0"), page.frame_locator("iframe >> nth=1")
         answers = chat.locator("li.assistant")
