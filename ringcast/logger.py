@@ -16,21 +16,37 @@ import importlib
 import random
 import sys
 import time
-from collections.abc import Callable
-from functools import partial
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from functools import partial, partialmethod
 from threading import Lock
+from types import MappingProxyType
 from typing import Any, NamedTuple, Self
 
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import StoreError
 
-__all__ = ["Logger", "before_first", "get_logger", "load", "recent_warnings", "set_default_config", "set_relay"]
+__all__ = [
+    "Logger",
+    "before_first",
+    "event_fields",
+    "get_logger",
+    "load",
+    "recent_warnings",
+    "set_default_config",
+    "set_keeper",
+    "set_relay",
+]
 
 _waiting: list[Callable[[], None]] = []
 _default_config: Callable[[], dict[str, Any]] | None = None
 _relay: Callable[[Any, LoggedError], None] | None = None
+_keeper: Callable[[str, str | bytes, Mapping[str, Any]], None] | None = None
 _configuring = Lock()
 """Keeps one thread from logging while another is configuring structlog."""
+
+event_fields: ContextVar[Mapping[str, Any]] = ContextVar("ringcast_event_fields", default=MappingProxyType({}))
+"""Those of the warning or error that is being written. They tell its node and its actor once it is only a text."""
 
 WARNINGS_KEPT = 50
 _KEPT_LEVELS = {"warning": "warning", "error": "error", "exception": "error", "critical": "critical"}
@@ -102,7 +118,7 @@ class Logger:
             bound = logger.bind(**self._values)
             output = getattr(bound, "_logger", None)
             if isinstance(output, (structlog.PrintLogger, structlog.WriteLogger, structlog.BytesLogger)):
-                bound._logger = _BestEffort(output)
+                bound._logger = _BestEffort(output, self._values)
             self._bound = bound
             self._follows_application = is_configured
         return partial(self._log, name) if name in _KEPT_LEVELS else getattr(self._bound, name)
@@ -119,10 +135,14 @@ class Logger:
 
     def _write(self, method: str, event: Any, args: tuple[Any, ...], fields: dict[str, Any], **more: Any) -> None:
         fields = fields | more
-        if (method == "warning" and not self._relays_warnings) or _relay is None:
-            getattr(self._bound, method)(event, *args, **fields)
-        else:
-            _relay(self._bound, LoggedError(self._name, method, event, args, fields, self._values))
+        token = event_fields.set(self._values | fields)
+        try:
+            if (method == "warning" and not self._relays_warnings) or _relay is None:
+                getattr(self._bound, method)(event, *args, **fields)
+            else:
+                _relay(self._bound, LoggedError(self._name, method, event, args, fields, self._values))
+        finally:
+            event_fields.reset(token)
 
 
 def write_sparingly(name: str, method: str, event: Any, values: dict[str, Any], write: Callable[..., None]) -> None:
@@ -162,14 +182,21 @@ def _keep(method: str, event: str, values: dict[str, Any]) -> None:
 class _BestEffort:
     """Wraps one of structlog's file loggers, and drops the lines that it cannot write."""
 
-    def __init__(self, output: Any) -> None:
+    def __init__(self, output: Any, values: dict[str, Any]) -> None:
         self._output = output
+        self._values = values
 
-    def msg(self, message: str | bytes) -> None:
+    def _write(self, method: str, message: str | bytes) -> None:
+        if _keeper is not None:
+            _keeper(method, message, self._values)
         with contextlib.suppress(OSError, ValueError):
             self._output.msg(message)
 
-    debug = info = warning = error = critical = exception = msg
+    debug = partialmethod(_write, "debug")
+    info = msg = partialmethod(_write, "info")
+    warning = partialmethod(_write, "warning")
+    error = exception = partialmethod(_write, "error")
+    critical = partialmethod(_write, "critical")
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._output, name)
@@ -185,6 +212,12 @@ def set_relay(relay: Callable[[Any, LoggedError], None]) -> None:
     """Have errors written by ``relay(bound structlog logger, error)``."""
     global _relay
     _relay = relay
+
+
+def set_keeper(keep: Callable[[str, str | bytes, Mapping[str, Any]], None]) -> None:
+    """Call ``keep(method, line, bound fields)`` for each event that the application's structlog writes to a file."""
+    global _keeper
+    _keeper = keep
 
 
 def _cause(values: dict[str, Any]) -> str:

@@ -11,10 +11,13 @@ import signal
 import sys
 from collections.abc import Callable, Generator
 
-__all__ = ["CAN_WRITE_WITHOUT_BLOCKING", "keyboard", "on_resize", "print_utf8", "write_some"]
+__all__ = ["CAN_WRITE_WITHOUT_BLOCKING", "WRITE_BYTES", "keyboard", "on_resize", "print_utf8", "write_some"]
 
 CAN_WRITE_WITHOUT_BLOCKING = sys.platform != "win32"
 """Whether `write_some` works. Windows cannot wait for room in a pipe."""
+
+WRITE_BYTES: int = getattr(select, "PIPE_BUF", 512)
+"""The most that `write_some` writes at once. A larger write could block."""
 
 _POLL = 0.05
 """Seconds between two looks at Windows' keyboard, which the event loop cannot watch."""
@@ -81,4 +84,4 @@ def write_some(descriptor: int, data: bytes, timeout: float) -> int:
         )
     else:
         _, writable, _ = select.select([], [descriptor], [], timeout)
-        return os.write(descriptor, data[: select.PIPE_BUF]) if writable else 0  # a larger write could block
+        return os.write(descriptor, data[:WRITE_BYTES]) if writable else 0

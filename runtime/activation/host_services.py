@@ -19,6 +19,7 @@ from ringcast.logger import get_logger
 from ...discovery.transport.sockets import UNREAD_SECONDS
 from ..flow.scheduler import Scheduler
 from ..flow.slices import SlicedWork, run_slice
+from ..logs.recent import RecentLog
 
 if TYPE_CHECKING:
     from ...discovery.member import Member, View
@@ -47,6 +48,8 @@ class HostServices:
         self.loop: asyncio.AbstractEventLoop
         """Set when the node starts."""
         self.log = get_logger("ringcast").bind(node=node_id)
+        self.recent_log = RecentLog()
+        """The lines for ``ringcast logs``."""
         self.codec = codec
         self.dead = dead
         """Records the told messages that were not handled."""

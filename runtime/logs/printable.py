@@ -8,12 +8,20 @@ lines start with `MARK`, which no line written by ringcast does.
 from __future__ import annotations
 
 import json
+import re
 
 HARMLESS = frozenset("\N{NO-BREAK SPACE}\N{NARROW NO-BREAK SPACE}\N{IDEOGRAPHIC SPACE}\u200c\u200d")
 """Spaces and joiners that are common in many languages and in emoji, but fail `str.isprintable`."""
 
 MARK = "  | "
 """The prefix of continuation lines."""
+
+_COLOUR = re.compile(r"\x1b\[[0-9;]*m")
+
+
+def without_colours(text: str) -> str:
+    """Remove the colours that a log's formatter has added for a terminal."""
+    return _COLOUR.sub("", text)
 
 
 def on_one_line(text: str) -> str:

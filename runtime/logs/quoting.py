@@ -70,6 +70,15 @@ def _quoted(value: Any, quote: Callable[[str], str], depth: int = 0) -> Any:
     return quote(str(cast("object", value)))
 
 
+def exc_info_of(given: object) -> Any:
+    """Return the triple that an event's ``exc_info`` stands for, or None."""
+    if isinstance(given, tuple):
+        given = cast("tuple[object, ...]", given)[1]
+    elif not isinstance(given, BaseException) and given:
+        given = sys.exception()
+    return (type(given), given, given.__traceback__) if isinstance(given, BaseException) else None
+
+
 def print_traceback(out: TextIO, raised: Any) -> None:
     """Print a traceback with the names, messages and notes of its exceptions escaped."""
     kind, error, frames = raised

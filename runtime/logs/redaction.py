@@ -13,13 +13,13 @@ from collections.abc import Iterator, Mapping
 from traceback import format_exception
 from typing import Any, cast
 
+from .printable import without_colours
 from .reporters import handlers_of
 
 _CAUSE_FIELDS = ("error", "why", "reason")
 """The fields that repeat an exception's text. If one is redacted, the exception holds the same secret."""
 
 _ESCAPED_CHARACTER = re.compile(r"\\+(?:x([0-9a-f]{2})|u([0-9a-f]{4}))")
-_COLOUR = re.compile(r"\x1b\[[0-9;]*m")
 _ESCAPED_SPACE_OR_PUNCTUATION = re.compile(r"\\+[bfnrt]|[\W_]")
 
 
@@ -47,10 +47,10 @@ class ProcessedError(logging.Filter):
         """
         if self._record is None:
             return None
-        lines = [_letters_and_digits(line) for line in self._logged_lines(self._record)]
+        lines = [letters_and_digits(line) for line in self._logged_lines(self._record)]
 
         def is_intact(text: str) -> bool:
-            wanted = _letters_and_digits(text)
+            wanted = letters_and_digits(text)
             return all(wanted in line for line in lines)
 
         causes = [str(fields[name]) for name in _CAUSE_FIELDS if fields.get(name)]
@@ -96,9 +96,9 @@ def _texts_of(error: BaseException | None, seen: set[int]) -> Iterator[str]:
             yield from _texts_of(member, seen)
 
 
-def _letters_and_digits(text: str) -> str:
+def letters_and_digits(text: str) -> str:
     """Return a text without all that a renderer may add or change."""
     text = _ESCAPED_CHARACTER.sub(lambda match: chr(int(match[1] or match[2], 16)), text)
     text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")  # JSON escapes some letters as pairs.
-    text = _COLOUR.sub("", text)
+    text = without_colours(text)
     return _ESCAPED_SPACE_OR_PUNCTUATION.sub("", text).casefold()

@@ -7,15 +7,15 @@ import logging
 import sys
 from collections.abc import Mapping
 from io import StringIO
-from typing import Any, cast
+from typing import Any
 
 from .printable import on_one_line
-from .quoting import print_traceback
+from .quoting import exc_info_of, print_traceback
 from .redaction import ProcessedError
 from .reporters import handlers_of, reporting_to, with_guarded_handlers
 from .sentry import active_sdk
 
-_LEVELS = {"warning": logging.WARNING, "error": logging.ERROR, "exception": logging.ERROR, "critical": logging.CRITICAL}
+LEVELS = {"warning": logging.WARNING, "error": logging.ERROR, "exception": logging.ERROR, "critical": logging.CRITICAL}
 
 _SUBJECTS = ("actor", "method", "handler", "task", "node", "error", "why", "reason")
 """The fields that are part of a record's message. All fields are in its attribute ``ringcast``."""
@@ -33,7 +33,7 @@ def relay(name: str, method: str, event: str, fields: Mapping[str, Any]) -> bool
         fields: Its values, perhaps with ``exc_info``.
     """
     logger = logging.getLogger(name)
-    level = _LEVELS[method]
+    level = LEVELS[method]
     if not logger.isEnabledFor(level):
         return False
     record = _record(logger, level, event, {"exc_info": method == "exception", **fields})
@@ -62,12 +62,12 @@ def relay_past_handlers(
     if not _sentry_ignores_records() or active_sdk().VERSION.startswith("2."):
         return
     values = {"exc_info": method == "exception", **fields}
-    raised = _exc_info(values["exc_info"])
+    raised = exc_info_of(values["exc_info"])
     intact_fields = processed.intact_fields(event, None if raised is None else raised[1], values)
     if intact_fields is None:
         return
     logger = logging.getLogger(name)
-    level = _LEVELS[method]
+    level = LEVELS[method]
     record = _record(logger, level, event, intact_fields)
     if level >= logging.ERROR and logger.isEnabledFor(level) and logger.filter(record):
         _make_sentry_event(record)
@@ -86,7 +86,7 @@ def relay_to_sentry(name: str, event: str, fields: Mapping[str, Any]) -> None:
 
 def _record(logger: logging.Logger, level: int, event: str, fields: Mapping[str, Any]) -> logging.LogRecord:
     values = dict(fields)
-    raised = _exc_info(values.pop("exc_info", None))
+    raised = exc_info_of(values.pop("exc_info", None))
     names = [name for name in _SUBJECTS if values.get(name)]
     if "task" in names and "method" not in names:
         names.remove("task")  # This is an actor's asyncio task, not a job's.
@@ -96,15 +96,6 @@ def _record(logger: logging.Logger, level: int, event: str, fields: Mapping[str,
         (on_one_line(event).replace("%", "%%") + " (%s)", (subjects,)) if subjects else (on_one_line(event), ())
     )
     return logger.makeRecord(logger.name, level, __file__, 0, text, args, raised, extra={"ringcast": values})
-
-
-def _exc_info(given: object) -> Any:
-    """Return the triple that a record needs, or None."""
-    if isinstance(given, tuple):
-        given = cast("tuple[object, ...]", given)[1]
-    elif not isinstance(given, BaseException) and given:
-        given = sys.exception()
-    return (type(given), given, given.__traceback__) if isinstance(given, BaseException) else None
 
 
 def _sentry_ignores_records() -> bool:

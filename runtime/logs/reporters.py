@@ -43,14 +43,19 @@ def with_guarded_handlers(logger: logging.Logger) -> logging.Logger:
     return copy
 
 
+def unguarded(handler: logging.Handler) -> logging.Handler:
+    """Return the application's handler that one of `with_guarded_handlers` stands for, or else the given one."""
+    return handler.handler if isinstance(handler, _GuardedHandler) else handler
+
+
 class _GuardedHandler(logging.Handler):
     """Passes records to another handler, and writes that handler's exceptions to stderr instead of raising them."""
 
     def __init__(self, handler: logging.Handler) -> None:
         super().__init__(handler.level)
-        self._handler = handler
+        self.handler = handler
 
     def handle(self, record: logging.LogRecord) -> bool:
-        with reporting_to(type(self._handler).__qualname__):
-            self._handler.handle(record)
+        with reporting_to(type(self.handler).__qualname__):
+            self.handler.handle(record)
         return True

@@ -37,6 +37,8 @@ from ...discovery.partitions.serving_hosts import NOBODY, last_to_spare
 from ...discovery.transport.address import split_address
 from ..activation.placement.hosted_classes import hosting_features
 from ..durable.access.file_locks import Slot
+from ..logs.keeping import keeping_lines
+from ..logs.records import watch_records
 from ..reports.reports import Reports
 from ..reports.stalls import StallServer
 from ..stores.interfaces import Loss
@@ -206,6 +208,8 @@ class NodeInstance:
         self.loop = asyncio.get_running_loop()
         self._loop_changes.enter_context(real_time(self.loop))
         self._loop_changes.enter_context(accepting_in_turns())
+        self._loop_changes.enter_context(keeping_lines(self.id, self._host.recent_log))
+        watch_records()
         self.parts.bind(self.loop)
         for warning in start_warnings(self.options):
             self.log.warning(warning)

@@ -11,7 +11,8 @@ Each layer imports only those below it, and a contract in .ci/layers.toml keeps 
 * `pool` starts, reuses and ends all worker processes of a node.
 * `process_worker` is the node's handle to one process, and `worker_main` is the program that runs in it.
   `loop_worker` runs an ``async def`` task on the node's event loop instead.
-* `output` and `loop_output` capture what the code in these two kinds of workers prints and logs.
+* `output` and `loop_output` capture what the code in these two kinds of workers prints and logs. `worker_pipes` reads
+  that of a process, and passes it to `printed_lines` and `node_streams`.
 * `execution` has the protocols of workers, and their messages.
 * `own_node` is the way back from a worker to its node.
 * `packing` turns values into payloads.

@@ -74,6 +74,7 @@ class Scope(NamedTuple):
         is_redirected: Whether standard output and error go to `deliver`, and not to those of the node.
         is_remote: Whether what `deliver` is given goes to another node.
         deliver: Takes the name of a stream, and text.
+        actor: The name of the actor that owns the worker, if one does for good.
     """
 
     submitter: str
@@ -82,6 +83,7 @@ class Scope(NamedTuple):
     is_redirected: bool
     is_remote: bool
     deliver: Callable[[str, str], None]
+    actor: str | None = None
 
 
 class Report(NamedTuple):

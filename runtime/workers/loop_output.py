@@ -17,6 +17,7 @@ from collections.abc import Callable, Generator, Iterable
 from contextvars import ContextVar
 from typing import Any
 
+from ..logs.records import leave_out
 from .output import LINE_BYTES, RECORDS, STDERR, STDOUT, OutputAllowance, record_line
 
 _output: ContextVar[_TaskOutput | None] = ContextVar("ringcast_task_output", default=None)
@@ -143,6 +144,7 @@ def _wrap_record_factory() -> None:
         if output is not None and not _reaches_stderr(record):
             with contextlib.suppress(Exception):  # a malformed message: the node's handlers report it
                 output.write(RECORDS, record_line(record) + "\n")
+                leave_out(record)
         return record
 
     def restore() -> None:

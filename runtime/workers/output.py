@@ -2,21 +2,25 @@
 
 A worker has three pipes to its node: for its standard output, its standard error, and its log records as lines of JSON.
 Redirecting the descriptors also catches subprocesses and C libraries, and loses nothing when the worker crashes.
+
+On the third pipe, an object is a record for the submitter to log. An array is a note for ``ringcast logs``, about a
+record that the worker's own handlers take: its level and text, or a stream and the text that is about to be printed.
 """
 
 from __future__ import annotations
 
-import codecs
 import contextlib
 import functools
 import json
 import logging
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from ringcast._timing.clock import monotonic
-from ringcast.system.pipes import PipeReader
+
+from ..logs.recent import shortened
+from ..logs.records import ForwardingHandler, is_watched_by, send_records_to
 
 STDOUT = "stdout"
 STDERR = "stderr"
@@ -89,8 +93,8 @@ def record_line(record: logging.LogRecord) -> str:
     if record.exc_info:
         fields["exc_text"] = logging.Formatter().formatException(record.exc_info)
     plain = {name: value if type(value) in _JSON_TYPES else str(value) for name, value in fields.items()}
-    shortened = {name: value[:LINE_BYTES] if type(value) is str else value for name, value in plain.items()}
-    return json.dumps(shortened)
+    cut = {name: value[:LINE_BYTES] if type(value) is str else value for name, value in plain.items()}
+    return json.dumps(cut)
 
 
 class OutputAllowance:
@@ -121,59 +125,7 @@ class OutputAllowance:
             deliver(STDERR, f"ringcast: {dropped} bytes of a task's output were dropped, as it writes too fast\n")
 
 
-class Pipes:
-    """The node's end of a worker's pipes. `deliver` is called with a stream's name and its text."""
-
-    def __init__(self, descriptors: Sequence[int]) -> None:
-        """Read these descriptors, which are in the order of `STREAMS`."""
-        self.deliver: Callable[[str, str], None] = functools.partial(show, None)
-        self.is_bounded = False
-        self._streams = dict(zip(descriptors, STREAMS, strict=True))
-        self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in STREAMS}
-        self._unfinished: dict[str, bytes] = {}
-        self._allowance = OutputAllowance()
-        self._reader = PipeReader(descriptors, self._on_data)
-
-    def drain(self) -> None:
-        """Deliver what has been written so far, so that it arrives before the result."""
-        self._reader.drain()
-        if self._unfinished:
-            for stream in (STDOUT, STDERR):
-                self._pass_on(stream, self._unfinished.pop(stream, b""))
-        self._allowance.tell_dropped(self.deliver)
-
-    def close(self) -> None:
-        """Deliver the rest, and stop reading."""
-        self.drain()
-        self._reader.close()
-
-    def _on_data(self, descriptor: int, data: bytes) -> None:
-        stream = self._streams[descriptor]
-        data = self._unfinished.pop(stream, b"") + data
-        end = data.rfind(b"\n") + 1
-        if len(data) - end > self._held_bytes_max(stream):
-            end = len(data)
-        if end < len(data):
-            self._unfinished[stream] = data[end:]
-        self._pass_on(stream, data[:end])
-
-    def _held_bytes_max(self, stream: str) -> int:
-        """Return how much of an unfinished line may wait for its end."""
-        if stream == RECORDS:
-            return BURST_BYTES  # a part of a record cannot be parsed
-        # Only lines for another node get a prefix. Local output, such as a progress bar, is shown at once.
-        return LINE_BYTES if self.is_bounded else 0
-
-    def _pass_on(self, stream: str, data: bytes) -> None:
-        if self.is_bounded and data:
-            if not self._allowance.admits(len(data), data.count(b"\n")):
-                return
-            self._allowance.tell_dropped(self.deliver)
-        if text := self._decoders[stream].decode(data):
-            self.deliver(stream, text)
-
-
-class FallbackHandler(logging.Handler):
+class FallbackHandler(ForwardingHandler):
     """The handler of the records that the worker has no other handler for."""
 
     def __init__(self, pipe: int) -> None:
@@ -205,6 +157,28 @@ class FallbackHandler(logging.Handler):
             print(record_line(record), file=self._records, flush=True)
         except Exception:
             self.handleError(record)
+
+    def send_notes(self) -> None:
+        """From now on, tell the node what the worker's other handlers take, and what they print of it."""
+        emit = logging.StreamHandler.emit
+
+        @functools.wraps(emit)
+        def announce_and_emit(handler: Any, record: logging.LogRecord) -> None:
+            with contextlib.suppress(Exception):  # It writes to another kind of stream, or the message is malformed.
+                stream = {1: STDOUT, 2: STDERR}[handler.stream.fileno()]
+                if is_watched_by(handler):
+                    self._send_note(stream, handler.format(record))
+            emit(handler, record)
+
+        setattr(logging.StreamHandler, "emit", announce_and_emit)  # noqa: B010
+        send_records_to(self._send_note)
+
+    def _send_note(self, kind: int | str, text: str) -> None:
+        self.acquire()
+        try:
+            print(json.dumps([kind, shortened(text)]), file=self._records, flush=True)
+        finally:
+            self.release()
 
     def _wrap_basic_config(self, configure: Callable[..., None]) -> Callable[..., None]:
         """Wrap `logging.basicConfig`, which does nothing while the root logger has a handler."""

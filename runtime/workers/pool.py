@@ -21,12 +21,14 @@ from ringcast._timing.cancellation import shielded
 from ringcast.system.processes import WorkerEntry, WorkerStarter, new_starter
 from ringcast.system.shared_files import MEMORY_FOLDER
 
+from ..logs.recent import RecentLog
 from .execution import DedicatedWorker, Dedication, PooledWorker, Scope, Worker
 from .idle import IdleWorkers
 from .process_worker import ProcessWorker
 from .storage.files import Files
 from .storage.folders import make_folder, remove_abandoned, remove_folder
 from .worker_main import Setup, work
+from .worker_pipes import WorkerOutput
 
 if TYPE_CHECKING:
     from ..devices.holds import DeviceHold
@@ -56,12 +58,13 @@ class WorkerPool:
 
     has_processes = True
 
-    def __init__(self, node: str, data_dir: str | None) -> None:
+    def __init__(self, node: str, data_dir: str | None, log: RecentLog) -> None:
         """Start nothing yet. Files go to `data_dir`, or the temporary folder, when shared memory is full."""
         self._node = node
         self._data_dir = data_dir
         self.generation = ""
         """The cluster's generation id, used as the workers' hash seed: it is random, and equal on all members."""
+        self._output = WorkerOutput(node, log)
         self.carried_names = frozenset[str]()
         """The names of the variables of ``Node(carry=…)``."""
         self._folders: list[str] = []
@@ -164,7 +167,7 @@ class WorkerPool:
                 {**limits, **inherited, "PYTHONHASHSEED": str(seed), **env}, seed, hold
             )
         else:
-            worker = ProcessWorker(starter, self.disk_folder, 0, seed)
+            worker = ProcessWorker(starter, self.disk_folder, 0, seed, self._output)
         self._dedicated.add(worker)
         await self._connect(worker, {**limits, **inherited, **env})
         worker.enter(scope)
@@ -209,7 +212,7 @@ class WorkerPool:
         entry = self._entry(folders=[])._replace(is_on_device=hold is not None)
         starter = new_starter(entry, environment, None if hold is None else hold.descriptor)
         try:
-            worker = ProcessWorker(starter, self.disk_folder, 0, seed)
+            worker = ProcessWorker(starter, self.disk_folder, 0, seed, self._output)
         except OSError:
             starter.kill()
             raise
@@ -252,6 +255,7 @@ class WorkerPool:
             worker.forget("was stopped")
         for starter in starters:
             await starter.stop()
+        await self._output.close(EXIT_SECONDS)
         for folder in self._folders:
             remove_folder(folder)
         while self._folder_locks:
@@ -269,7 +273,7 @@ class WorkerPool:
             self._idle.retire(candidates[0])
 
     async def _start_worker(self, slots: int, seed: int) -> ProcessWorker:
-        worker = ProcessWorker(self._starter_for(seed), self.disk_folder, slots, seed)
+        worker = ProcessWorker(self._starter_for(seed), self.disk_folder, slots, seed, self._output)
         await self._connect(worker, {**os.environ, **dict.fromkeys(THREAD_VARIABLES, str(slots))})
         return worker
 

@@ -8,6 +8,7 @@ import os
 import pickle
 import re
 import sys
+from functools import partial
 from typing import Any, cast
 
 from ringcast._timing.cancellation import shielded
@@ -15,7 +16,6 @@ from ringcast.system.processes import Exit, WorkerStarter
 
 from .application.importer import Sent
 from .execution import Death, Event, Order, Program, Report, Scope
-from .output import Pipes
 from .own_node.calls import WorkerCalls
 from .payloads import PAYLOAD_BYTES
 from .worker_main import (
@@ -29,6 +29,7 @@ from .worker_main import (
     Setup,
     framed,
 )
+from .worker_pipes import Pipes, WorkerOutput
 
 _BELOW_THE_TASK = re.compile(
     r"\n(?:.*runtime[/\\]workers[/\\](?:worker_main|dedicated[/\\]requests)\.py|Extension modules:)"
@@ -48,7 +49,7 @@ class ProcessWorker:
         ended: Completes with a description of how the process ended.
     """
 
-    def __init__(self, starter: WorkerStarter, folder: str, slots: int, seed: int) -> None:
+    def __init__(self, starter: WorkerStarter, folder: str, slots: int, seed: int, output: WorkerOutput) -> None:
         """Start the process. `connect` must be awaited next."""
         self.pid = 0
         self.slots = slots
@@ -70,7 +71,7 @@ class ProcessWorker:
         self._child = starter.start(folder, SHARED_BYTES, self._on_exit)
         self._child.on_connection = self.calls.accept
         self._positions = memoryview(self._child.memory)[:POSITIONS_BYTES].cast("q")
-        self._pipes = Pipes(self._child.pipes)
+        self._pipes = Pipes(self._child.pipes, output, partial(getattr, self.calls, "context"))
 
     async def connect(self, setup: Setup) -> None:
         """Wait until the process is ready, or raise `OSError`."""
@@ -110,12 +111,14 @@ class ProcessWorker:
         if scope.group:
             self.owner = scope.submitter
         self._pipes.deliver = scope.deliver
+        self._pipes.is_redirected = scope.is_redirected
         self._pipes.is_bounded = scope.is_remote
+        self._pipes.actor = scope.actor
 
         paths = ["", *sys.path]
         with contextlib.suppress(OSError):  # the working directory has been removed
             paths[0] = os.getcwd()
-        is_same = before is not None and before.program is scope.program and before.is_redirected == scope.is_redirected
+        is_same = before is not None and before.program is scope.program
         if is_same and paths == self._paths:
             return
 
@@ -123,7 +126,7 @@ class ProcessWorker:
         changed = self._changed_modules(program)
         self._modules.update(changed)
         self._paths = paths
-        self.send([program._replace(modules=changed), scope.is_redirected, paths])
+        self.send([program._replace(modules=changed), paths])
 
     def _changed_modules(self, program: Program) -> dict[str, Sent]:
         """Return the modules that the process lacks, or has with another digest."""
@@ -188,7 +191,7 @@ class ProcessWorker:
             # Keep a copy, because `position` is read after the shared memory has been closed.
             self._positions = memoryview(bytearray(self._positions)).cast("q")
             self._child.close()
-            self._pipes.close()
+            self._pipes.outlast_worker()
             self.calls.close()
             self.ended.set_result(how)
 
@@ -231,6 +234,8 @@ class ProcessWorker:
 
     async def _read_message(self) -> tuple[Any, int]:
         """Return the next message and its length."""
+        if self._pipes.is_far_behind:
+            await self._pipes.wait_for_streams()
         try:
             if self._length is None:
                 self._length = int.from_bytes(await self._reader.readexactly(LENGTH_BYTES))

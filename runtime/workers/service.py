@@ -54,7 +54,7 @@ class WorkerService:
             from .pool import WorkerPool
 
             host = self._host
-            self._pool = WorkerPool(host.node_id, self._data_dir)
+            self._pool = WorkerPool(host.node_id, self._data_dir, host.recent_log)
             self._pool.generation = host.node_id if host.view is None else host.view.lineage
             self._pool.carried_names = names_of(host.router.carry)
         return self._pool

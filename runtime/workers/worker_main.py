@@ -175,6 +175,8 @@ class WorkerMain:
         self._carries = bool(setup.carried_names)
         self._scripts.stand_in_for(sys.modules["__main__"])
         self._watch_folder()
+        self._parent.redirect()
+        self._log_handler.send_notes()
         self._parent.listen(self._report, self._on_interrupt)
 
     def _receive(self) -> Any:
@@ -191,9 +193,6 @@ class WorkerMain:
 
     def _serve_requests(self, dedication: Dedication) -> None:
         """Answer requests until the node closes the data socket, which raises."""
-        # A call that hangs or crashes never reaches the flush below, and its output is needed most.
-        with contextlib.suppress(AttributeError, OSError, ValueError):  # the stream is missing, replaced or closed
-            cast("Any", sys.stdout).reconfigure(line_buffering=True)
         handle = dedication.make_handler(self._packer, self._send)
         try:
             while True:
@@ -203,14 +202,13 @@ class WorkerMain:
         finally:
             self._parent.kill_detached()
 
-    def _enter(self, program: Program, is_redirected: bool, paths: list[str]) -> None:
+    def _enter(self, program: Program, paths: list[str]) -> None:
         """Take the modules that are new, and the node's working directory and import path."""
         if not self._is_initialized:  # what an initializer has set remains
             self._folder = paths[0]
             sys.path[:] = paths[1:]
             self._return_to_folder()
         self._importer.update(program.modules)
-        self._parent.redirect(is_redirected)
         if program.levels is not None:
             self._log_handler.follow(program.levels)
         if program.versions != self._program.versions:

@@ -67,13 +67,14 @@ class Launcher:
         limits_threads: bool,
         starter: WorkerStarter | None = None,
         hold: DeviceHold | None = None,
+        actor: str | None = None,
     ) -> DedicatedProcess:
-        """Start a process for `what`, or raise `WorkerLost`. See `WorkerPool.dedicate` for the options."""
+        """Start a process for `what`, or raise `WorkerLost`. See `WorkerPool.dedicate` and `Scope` for the options."""
         node = self._host.node_id
         code_version = self.code_version()
         program = Program(self._sources.modules, {}, log_levels())
         is_redirected = sys.stdout is not sys.__stdout__  # as in a notebook
-        scope = Scope(node, program, "", is_redirected, is_remote=False, deliver=partial(show, None))
+        scope = Scope(node, program, "", is_redirected, is_remote=False, deliver=partial(show, None), actor=actor)
         try:
             worker = await self.pool.dedicate(
                 Dedication(RequestHandler), scope, env=env, limits_threads=limits_threads, starter=starter, hold=hold

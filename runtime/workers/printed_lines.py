@@ -1,0 +1,88 @@
+"""`PrintedLines`: makes lines of what a worker prints, and keeps them for ``ringcast logs``."""
+
+from __future__ import annotations
+
+import asyncio
+import codecs
+import logging
+from collections import Counter
+
+from ..logs.keeping import LineKeeper
+from ..logs.recent import TEXT_MAX
+
+UNFINISHED_SECONDS = 1.0
+"""How long the beginning of a line waits for its end."""
+
+ECHOES_MAX = 10_000
+
+
+class PrintedLines:
+    """One stream of one worker."""
+
+    def __init__(self) -> None:
+        """Begin at the start of a line."""
+        self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
+        self._unfinished = ""
+        self._keeper: LineKeeper | None = None
+        """Whose line the unfinished one is."""
+        self._is_broken = False
+        """Whether a part of the present line is kept already."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._echoes = Counter[str]()
+
+    def expect_echo(self, text: str) -> None:
+        """Leave out the lines with which a log handler is about to print a record. That is kept with its level."""
+        if len(self._echoes) > ECHOES_MAX:  # They never come, because the job has redirected the stream.
+            self._echoes.clear()
+        self._echoes.update(text.split("\n"))
+
+    def add(self, data: bytes, keeper: LineKeeper) -> None:
+        """Keep the lines that end in some bytes."""
+        if keeper != self._keeper:
+            self.finish()
+            self._keeper = keeper
+        text = self._unfinished + self._decoder.decode(data)
+        if self._is_broken:
+            text = text.removeprefix("\n")
+        whole, end, self._unfinished = text.rpartition("\n")
+        self._is_broken = False
+        if end:
+            self._cancel_timer()
+            self._keep(whole)
+        if len(self._unfinished) >= TEXT_MAX:
+            self.finish()
+        elif self._unfinished and self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(UNFINISHED_SECONDS, self.finish)
+
+    def finish(self) -> None:
+        """Keep the unfinished line as it is."""
+        if self._unfinished:
+            self._cancel_timer()
+            self._keep(self._unfinished)
+            self._unfinished = ""
+            self._is_broken = True
+
+    def _cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _keep(self, text: str) -> None:
+        assert self._keeper is not None
+        if self._echoes:
+            lines = [line for line in text.split("\n") if not self._take_echo(line)]
+            if not lines:
+                return
+            text = "\n".join(lines)
+        log, origin = self._keeper
+        while len(text) > TEXT_MAX:
+            end = text.rfind("\n", 0, TEXT_MAX + 1)
+            piece, text = (text[:TEXT_MAX], text[TEXT_MAX:]) if end < 0 else (text[:end], text[end + 1 :])
+            log.add(origin, logging.INFO, piece, is_printed=True)
+        log.add(origin, logging.INFO, text, is_printed=True)
+
+    def _take_echo(self, line: str) -> bool:
+        count = self._echoes.pop(line, 0)
+        if count > 1:
+            self._echoes[line] = count - 1
+        return count > 0
