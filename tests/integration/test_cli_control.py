@@ -226,7 +226,7 @@ async def test_a_limited_node_may_ask_with_its_credential(node: Node, tmp_path: 
     trust = Trust(FromCredential(tmp_path / "worker.pem"), node.cluster)
     assert (await inquiry(node, trust).first())["id"] == node.id
     repairs = "change runs", "pause queue", "resume queue", "start job"
-    for what in ("actors", "locate", "state", "delete state", *repairs, "outcome"):
+    for what in ("actors", "locate", "logs", "state", "delete state", *repairs, "outcome"):
         asked = {"what": what, "class": "Cart", "kind": "str", "key": "ann"}
         assert "a limited node may not ask for actors" in opened((await sent(node, framed(asked), trust))[4:])["error"]
 

@@ -98,6 +98,12 @@ def actors(operator: Operator) -> None:
     assert operator.json("tasks")["tasks"] == []
 
 
+@case("logs")
+def logs(operator: Operator) -> None:
+    assert operator.text("logs", lines=math.inf)
+    assert not operator.text("logs --since 0s --level critical")
+
+
 @case("locate", "runs list", "runs pause")
 def a_mistyped_name_gets_a_short_answer(operator: Operator) -> None:
     operator.text("locate Acount00 a-1", exits=(1,), lines=4)

@@ -1,0 +1,191 @@
+"""`ringcast logs` gets no more of a record than the application's handlers do, and changes nothing for them."""
+
+import contextlib
+import io
+import logging
+import logging.handlers
+import queue
+from collections.abc import Callable, Generator
+from typing import Any
+
+import pytest
+import structlog
+
+from ringcast.logger import get_logger
+from ringcast.runtime.logs.keeping import keeping_lines
+from ringcast.runtime.logs.recent import RecentLog
+from ringcast.runtime.logs.records import watch_records
+from ringcast.runtime.logs.tracebacks import keep_traceback
+
+app = logging.getLogger("kept.app")
+own = get_logger("ringcast").bind(node="n")
+
+FAILURE = ["builtins:OSError", "hunter2", 'Traceback:\n  File "a.py", line 1, in f\nOSError: hunter2\n', None]
+
+
+@contextlib.contextmanager
+def kept(*handlers: logging.Handler) -> Generator[list[str]]:
+    """Give the root logger only these handlers, without pytest's. Afterwards the list has the kept texts."""
+    log = RecentLog()
+    texts: list[str] = []
+    watch_records()
+    level = logging.root.level
+    with pytest.MonkeyPatch.context() as patch, keeping_lines("n", log):
+        patch.setattr(logging.root, "handlers", list(handlers))
+        try:
+            yield texts
+        finally:
+            logging.root.setLevel(level)
+    texts += [row["text"] for row in log.read(None, 0)["rows"]]
+
+
+def handler(*filters: Callable[[logging.LogRecord], Any], level: int = 0) -> "logging.StreamHandler[io.StringIO]":
+    made = logging.StreamHandler(io.StringIO())
+    made.setLevel(level)
+    made.filters = list(filters)
+    return made
+
+
+def redact(record: logging.LogRecord) -> bool:
+    record.msg = record.getMessage().replace("hunter2", "***")
+    record.args = None
+    return True
+
+
+def drop(record: logging.LogRecord) -> bool:
+    return "hunter2" not in record.getMessage()
+
+
+class Masking(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        return super().format(record).replace("hunter2", "***")
+
+
+def masking() -> logging.Handler:
+    made = handler()
+    made.setFormatter(Masking())
+    return made
+
+
+def test_the_last_resort_and_basic_config_work_as_before(capsys: pytest.CaptureFixture[str]) -> None:
+    with kept() as texts:
+        app.info("below the level")
+        app.warning("no handler")
+        assert logging.root.handlers == []
+        logging.basicConfig(level=logging.INFO, format="<%(message)s>")
+        app.info("configured %d", 1)
+    assert capsys.readouterr().err == "no handler\n<configured 1>\n"
+    assert texts == ["no handler", "configured 1"]
+
+
+def test_an_enabled_record_is_kept_without_any_handler() -> None:
+    with kept() as texts:
+        logging.root.setLevel(logging.INFO)
+        app.info("unprinted")
+    assert texts == ["unprinted"]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@pytest.mark.parametrize("redacting", [lambda: handler(redact), masking])
+def test_what_one_handler_redacts_is_redacted(redacting: Callable[[], logging.Handler], order: int) -> None:
+    with kept(*[redacting(), handler()][::order]) as texts:
+        app.warning("password %s", "hunter2")
+        app.warning("harmless")
+    assert texts == ["password ***", "harmless"]
+
+
+def test_what_one_handler_drops_is_dropped() -> None:
+    with kept(handler(), handler(drop)) as texts:
+        app.warning("password hunter2")
+        app.warning("harmless")
+    assert texts == ["harmless"]
+
+
+def test_a_filter_that_selects_by_level_or_logger_drops_nothing() -> None:
+    selective = handler(lambda record: record.levelno < logging.WARNING), handler(logging.Filter("audit").filter)
+    with kept(*selective, handler(level=logging.WARNING)) as texts:
+        app.error("for the third")
+    assert texts == ["for the third"]
+
+
+def test_a_record_below_the_level_of_all_handlers_has_passed_no_filter() -> None:
+    with kept(handler(redact, level=logging.ERROR)) as texts:
+        app.warning("password hunter2")
+    assert texts == []
+
+
+def test_a_filter_sees_each_record_once() -> None:
+    seen: list[str] = []
+    with kept(handler(lambda record: seen.append(record.msg) or True)):
+        app.warning("one")
+    assert seen == ["one"]
+
+
+@pytest.mark.parametrize("beside", [[], [handler()]])
+def test_the_filters_behind_a_queue_apply(beside: list[logging.Handler]) -> None:
+    records = queue.Queue[logging.LogRecord]()
+    listener = logging.handlers.QueueListener(records, handler(lambda record: "card" not in record.msg, redact))
+    with kept(logging.handlers.QueueHandler(records), *beside) as texts:
+        listener.start()
+        app.warning("password %s", "hunter2")
+        app.warning("card 4111")
+        listener.stop()
+    assert texts == ["password ***"]
+
+
+def test_a_copy_in_a_queue_does_not_undo_a_later_redaction() -> None:
+    records = queue.Queue[logging.LogRecord]()
+    listener = logging.handlers.QueueListener(records, handler())
+    with kept(logging.handlers.QueueHandler(records), handler(redact)) as texts:
+        app.warning("password hunter2")
+        listener.start()
+        listener.stop()
+    assert texts == ["password ***"]
+
+
+def test_a_malformed_message_raises_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logging, "raiseExceptions", False)
+    with kept(handler()) as texts:
+        app.warning("%d", "text")  # type: ignore[unused-ignore]
+    assert texts == []
+
+
+@pytest.mark.parametrize(
+    ("handlers", "wanted"),
+    [([], ["broken why=hunter2"]), ([handler(redact)], ["broken (node=n, why=***)"]), ([handler(drop)], [])],
+)
+def test_an_error_of_the_node_is_kept_once_behind_the_filters(
+    handlers: list[logging.Handler], wanted: list[str]
+) -> None:
+    with kept(*handlers) as texts:
+        own.error("broken", why="hunter2")
+    assert texts == wanted
+
+
+@pytest.mark.parametrize("output", ["print", "logging", "ringcast's"])
+def test_the_applications_processors_apply(output: str) -> None:
+    def render(_logger: object, _method: str, event: Any) -> str:
+        return f"{event['event']} {event['why']}".replace("hunter2", "***")
+
+    before = structlog.get_config()
+    factories = {"print": structlog.PrintLoggerFactory(), "logging": structlog.stdlib.LoggerFactory()}
+    structlog.configure(processors=[render], logger_factory=factories.get(output))
+    try:
+        with kept(handler()) as texts:
+            logging.root.setLevel(logging.INFO)
+            log = get_logger("ringcast").bind(node="n")
+            log.info("fine", why="hunter2")
+            log.error("broken", why="hunter2")
+            keep_traceback(FAILURE)
+    finally:
+        structlog.configure(**before)
+    places = 'Traceback (most recent call last):\n  File "a.py", line 1, in f\nbuiltins:OSError'
+    assert texts == ["fine ***", "broken ***", places]
+
+
+def test_the_traceback_of_an_attempt_is_redacted_but_not_logged() -> None:
+    redacting = handler(redact)
+    with kept(redacting) as texts:
+        keep_traceback(FAILURE)
+    assert texts == ['Traceback:\n  File "a.py", line 1, in f\nOSError: ***']
+    assert redacting.stream.getvalue() == ""
