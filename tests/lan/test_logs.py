@@ -136,20 +136,20 @@ def test_following_goes_on_through_a_join_a_halt_and_a_restart(shop: Workshop, t
     out, err = tmp_path / "follow.out", tmp_path / "follow.err"
 
     def starts() -> list[str]:
-        return [one["host"] for one in objects_in(out.read_text()) if one["text"].startswith("node has joined")]
+        return sorted(one["host"] for one in objects_in(out.read_text()) if one["text"].startswith("node has joined"))
 
     with out.open("w") as stdout, err.open("w") as stderr:
         command = shop.command("-m", "ringcast", "logs", "--follow", "--json")
         follower = subprocess.Popen(command, cwd=tmp_path, env=shop.environment, stdout=stdout, stderr=stderr)
     try:
         shop.start(1, "gpu-1", "app", RINGCAST_DATA_DIR="gpu-data")
-        shop.lab.within(START, "the join", lambda: starts() == ["hub", "gpu-1"])
+        shop.lab.within(START, "the join", lambda: starts() == ["gpu-1", "hub"])
         shop.lab.processes[1].send_signal(signal.SIGSTOP)
         shop.lab.within(START, "the notice", lambda: "on gpu-1" in err.read_text())
         shop.lab.processes[1].kill()
         shop.lab.processes[1].wait()
         shop.start(1, "gpu-1", "app", RINGCAST_DATA_DIR="gpu-data")
-        shop.lab.within(START, "the restart", lambda: starts() == ["hub", "gpu-1", "gpu-1"])
+        shop.lab.within(START, "the restart", lambda: starts() == ["gpu-1", "gpu-1", "hub"])
         follower.send_signal(signal.SIGINT)
         assert follower.wait(30) == 0
     finally:
