@@ -19,7 +19,7 @@ POLL_SECONDS = 0.02
 """How often to ask about an empty pipe or a running process, where the event loop cannot watch it."""
 
 REST_SECONDS = 0.002
-REST_FACTOR = 9
+REST_FACTOR = 3
 """Busy pipes are left alone for at least that long after each read, and for this many times the work that it took."""
 
 

@@ -17,8 +17,8 @@ import copy
 import functools
 import logging
 import logging.handlers
-import threading
 import weakref
+from collections import OrderedDict
 from collections.abc import Callable, Generator, Iterator
 from contextvars import ContextVar
 from typing import Any
@@ -37,9 +37,8 @@ QUEUED_MAX = 1000
 _PLAIN = logging.Formatter()
 
 _passage: ContextVar[_Passage | None] = ContextVar("ringcast_record_passage", default=None)
-_queued: dict[tuple[object, ...], _Passage] = {}
+_queued: OrderedDict[tuple[object, ...], _Passage] = OrderedDict()
 _left_out: weakref.WeakSet[logging.LogRecord] = weakref.WeakSet()
-_lock = threading.RLock()
 _keep_elsewhere: Keep | None = None
 
 
@@ -52,12 +51,12 @@ class _Passage:
 
     Attributes:
         handlers: Those that the record is being given to. Sentry, for one, calls a further handler meanwhile.
-        parts_left: The calls that have yet to end: that of the logger, and one for each queue that has the record.
     """
 
     def __init__(self, record: logging.LogRecord, keep: Keep) -> None:
         self.handlers: list[logging.Handler] = []
-        self.parts_left = 1
+        self._is_last_part = [True]
+        """An item for each call that has yet to end: the logger's, and a listener's. A lock could hang a fork."""
         self._record = record
         self._keep = keep
         self._takers: list[tuple[logging.Handler, logging.LogRecord]] = []
@@ -70,12 +69,11 @@ class _Passage:
         identity = _identity(self._record)
         with contextlib.suppress(Exception):  # The message is malformed.
             self._queued_text = _plain_text(self._record)
-        with _lock:
-            if _queued.get(identity) is not self:
-                self.parts_left += 1
-                _queued[identity] = self
-            if len(_queued) > QUEUED_MAX:
-                del _queued[next(iter(_queued))]
+        if _queued.get(identity) is not self:
+            self._is_last_part.append(False)
+            _queued[identity] = self
+        if len(_queued) > QUEUED_MAX:
+            _queued.popitem(last=False)
 
     def note(self, handler: logging.Handler, record: logging.LogRecord, outcome: object) -> None:
         """Take what `Handler.handle` has returned. From Python 3.12, that may be a record in place of the given one."""
@@ -87,14 +85,13 @@ class _Passage:
 
     def end_part(self) -> None:
         """Keep the record, if all handlers have had their say."""
-        with _lock:
-            self.parts_left -= 1
-            if self.parts_left or not self._takers:
-                return
         record = self._record
-        if any(_objects_to_content(handler, record.name, record.levelno) for handler in self._rejecters):
-            return
         with contextlib.suppress(Exception):  # The message is malformed, which the handlers have reported.
+            if not self._is_last_part.pop() or not self._takers:
+                return
+            for handler in self._rejecters:
+                if _objects_to_content(handler, tuple(map(id, handler.filters)), record.name, record.levelno):
+                    return
             self._keep(self._takers[-1][1].levelno, self._text())
 
     def _text(self) -> str:
@@ -121,8 +118,11 @@ def _is_plain(handler: logging.Handler) -> bool:
 
 
 @functools.lru_cache(1024)
-def _objects_to_content(handler: logging.Handler, name: str, level: int) -> bool:
-    """Return whether a handler that has rejected a record would take an empty one of that logger and level."""
+def _objects_to_content(handler: logging.Handler, _filter_ids: tuple[int, ...], name: str, level: int) -> bool:
+    """Return whether a handler that has rejected a record would take an empty one of that logger and level.
+
+    The answer is remembered for as long as it has the same filters.
+    """
     trial = logging.Filterer()
     try:
         trial.filters = [copy.copy(one) for one in handler.filters]  # A filter may remember what it has seen.
