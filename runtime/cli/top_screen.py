@@ -27,6 +27,10 @@ def _seconds(seconds: float | None) -> Figure:
     return Figure("-" if seconds is None else duration(seconds))
 
 
+def _host(host: str | None) -> str:
+    return host or ""
+
+
 def _millis(millis: float | None) -> Figure:
     return _seconds(None if millis is None else millis / 1000)
 
@@ -46,7 +50,7 @@ def _usage(heading: str, kind: str) -> tuple[Column, ...]:
 TABLES: Mapping[str, tuple[Column, ...]] = {
     "nodes": (
         Column("node", "id", str),
-        Column("host", "host", lambda host: host),
+        Column("host", "host", _host),
         Column("address", "address", str),
         Column("state", "state", state_cell),
         Column("up", "up_s", _seconds),
