@@ -67,7 +67,10 @@ class DefaultStore:
     def __call__(self, node: str = "this node") -> Store:
         """Return the store, or raise `ConfigError` if `node` has no default. Only a limited one then asks for it."""
         if not self.is_local:
-            why = "a limited node cannot borrow one. Host that class on a node with the cluster's secret"
+            why = (
+                "a limited node cannot borrow one: host the class elsewhere, or give this node the cluster's store "
+                "with Node(store=…). Several machines can share postgresql://… or redis://…"
+            )
             raise no_store_error(node, why)
         from ..stores.sqlite.store import SQLiteStore
 

@@ -214,3 +214,10 @@ def test_the_protocols_traffic_is_counted() -> None:
     rows = dict(line.strip("| ").split(" | ") for line in done.stdout.splitlines())
     # Each peer sends a renewal, a hand-off report and an acknowledgement. The voters also answer the ballot.
     assert 3 * 29 <= int(rows["Messages that this voter receives"]) < 4 * 29
+
+
+def test_a_borrowed_store_is_compared_with_a_nodes_own() -> None:
+    words = [sys.executable, "-m", "benchmarks.borrowed_store", "--rounds", "1", "--scale", "0.01"]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=TIMEOUT)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.count("its own file") == 3

@@ -19,7 +19,7 @@ from ringcast.testing import Cluster, ClusterClient, ClusterNode, Quality
 
 from ..sick_machines import brief_contact, read_only_disk
 from .record import Fault, process_of, record
-from .switches import DATE, HARSH, LIGHT, PLANNED, TOGETHER, WITH_ARBITER
+from .switches import DATE, HARSH, LIGHT, PLANNED, TOGETHER, WITH_ARBITER, is_borrowed
 from .workload.load import start_load
 
 FEWEST = 3
@@ -181,6 +181,10 @@ class Faults:
             record.leaving[process] = c.now
         await {"leave": c.leave, "kill": c.kill, "power": c.power_off}[kind](node)
         record.gone[process] = c.now
+        if is_borrowed(record.on) and node is c.nodes[0]:  # It has the store, so it must return.
+            seconds = record.random("lender", c.now).choice([0.1, 3.0, 7.0])
+            record.faults.append(Fault(c.now, "store", other="its lender is away", seconds=seconds))
+            await self._join(seconds, node)
 
     async def _lose_store(self, delay: float, kind: str, node: ClusterNode, seconds: float) -> None:
         """Cut a node off from the store; or for a takeover, all others from the store and from that node."""

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from contextlib import nullcontext
 from typing import Any
 from unittest import mock
 
 from ringcast import Node, NodeConfig
 from ringcast.testing import Cluster, Quality, cluster, run
+from tests.borrowing import simulated_lending
 from tests.job_paths import early_starts, short_jobs
 
 from . import bare_lan, checks
@@ -18,7 +20,7 @@ from .faults import STORE_DELAY, Faults, drawn_weight, first_size
 from .lasting_faults import lasting_faults
 from .probes import even_loads_for_few_hosts, probes
 from .record import record
-from .switches import BACKLOG, BARE_LAN, LASTING, OVERLOAD, SURGES
+from .switches import BACKLOG, BARE_LAN, LASTING, OVERLOAD, SURGES, is_borrowed
 from .workload import (
     accounts,
     actors,
@@ -96,6 +98,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             even_loads_for_few_hosts(),
             short_jobs("job_actors" not in on),
             early_starts(saved_first=2),
+            simulated_lending() if is_borrowed(on) else nullcontext(),
         ):
             run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
     except Exception as error:
@@ -121,7 +124,8 @@ def _hosts() -> list[str]:
 
 
 def _options() -> dict[str, Any]:
-    return {
+    store: dict[str, Any] = {"store": None} if is_borrowed(record.on) else {}
+    return store | {
         "provide": {actors.Tool: actors.open_tool} if "provided" in record.on else {},
         "devices": devices.SIZES if "devices" in record.on else {},
         "data_dir": "/data" if "folders" in record.on else None,
@@ -132,8 +136,9 @@ def _options() -> dict[str, Any]:
 
 
 async def _start(c: Cluster) -> None:
-    for _ in range(first_size() - 1):
-        await c.add(config=_config(weight=drawn_weight(c)))
+    for number in range(first_size() - 1):
+        store: dict[str, Any] = {"store": c.sim.store} if number == 0 and is_borrowed(record.on) else {}
+        await c.add(**store, config=_config(weight=drawn_weight(c)))
     await c.add(provide={}, config=_config(weight=drawn_weight(c)))
     if "callers" in record.on:
         record.callers.append(await c.add(hosts=[], config=_config(task_slots=0)))

@@ -81,6 +81,7 @@ FEATURES = {
     "middleware": 0.3,
     "tracing": 0.3,  # some calls are in traces
     "arbiter": 0.3,  # split_brain="store"
+    "borrowed": 0.5,  # only the first node has the store, and lends it to the others
     "even_loads": 0.3,  # on most nodes, and from two hosts on
     "weights": 0.3,  # each start of a node draws one
     "devices": 0.3,  # each node has two, for tasks, jobs and actors
@@ -93,6 +94,9 @@ HARSH = ("kill", "power", "pause", "suspend", "partition", "cut", "loss", "store
 
 WITH_ARBITER = ("storeless", "takeover")
 """The harsh faults that happen only where the store decides."""
+
+NEED_A_SERVER = frozenset({"arbiter", "tables", "enqueue"})
+"""The features that rule out a borrowed store."""
 
 PLANNED = ("join", "leave")
 LIGHT = ("reset", "block", "store")
@@ -115,6 +119,11 @@ BARE_LAN = "bare_lan"
 """The switch for a second run, with the default settings and no store; see `bare_lan`."""
 
 SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *SURGES, *LASTING, BARE_LAN)
+
+
+def is_borrowed(on: frozenset[str]) -> bool:
+    """Return whether a run with these switches has a borrowed store."""
+    return "borrowed" in on and on.isdisjoint(NEED_A_SERVER)
 
 
 def drawn(seed: int) -> frozenset[str]:

@@ -24,6 +24,16 @@ def test_a_sound_run_passes(capsys: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.slow
+def test_a_run_with_a_borrowed_store_outlasts_its_lender() -> None:
+    on = frozenset({"borrowed", "asks", "durable", "runs", "functions", "queues", "kill", "power", "leave", "reset"})
+    absences = 0
+    for seed in range(3):
+        assert play(seed, on) == {}
+        absences += sum(fault.other == "its lender is away" for fault in record.faults)
+    assert absences
+
+
+@pytest.mark.slow
 def test_a_broken_run_is_shrunk_and_replayed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -18,8 +18,8 @@ LOOK_AGAIN: Final = 0.5
 """Seconds after which a waiting request looks whether its node has begun to leave."""
 
 STORE_ADVICE: Final = (
-    "Give one machine sqlite:///path, which then serves the others, with Node(store=…) or RINGCAST_STORE. Or give all "
-    "nodes the same postgresql://… or redis://… (which may lose acknowledged state in a crash)"
+    "Give one machine sqlite:///path, which then serves the others, with Node(store=…) or RINGCAST_STORE. Several "
+    "machines can share postgresql://… too, or redis://… (which may lose acknowledged state in a crash)"
 )
 
 
