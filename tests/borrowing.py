@@ -40,9 +40,10 @@ def simulated_lending() -> Generator[None]:
 async def hub_and_worker(folder: Path, **options: Any) -> AsyncIterator[tuple[Node, Node]]:
     """Run two real nodes, of which only the first has a store."""
     options |= {"cluster": new_cluster()}
+    of_hub: dict[str, Any] = {**options, "hosts": []}
     with borrowing_on_loopback():
         async with (
-            Node(store=f"sqlite:///{folder / 'lab.db'}", discovery=[], **options | {"hosts": []}) as hub,
+            Node(store=f"sqlite:///{folder / 'lab.db'}", discovery=[], **of_hub) as hub,
             Node(discovery=[Seeds([hub.address])], bootstrap="join", **options) as worker,
         ):
             await asyncio.gather(hub.wait_for_members(2, WAIT_LIMIT), worker.wait_for_members(2, WAIT_LIMIT))

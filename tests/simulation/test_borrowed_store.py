@@ -135,7 +135,7 @@ async def test_a_call_that_has_waited_too_long_names_the_machine_and_has_no_effe
         assert await hub.run(read_all) == [[1]] * len(KEYS)
 
 
-@pytest.mark.parametrize("seconds", [3, 20, 120])
+@pytest.mark.parametrize("seconds", [3, 20, pytest.param(120, marks=pytest.mark.slow)])
 @simulated(limit=400)
 async def test_a_power_cut_of_the_hub_loses_no_job_and_repeats_none(seconds: int) -> None:
     async def enqueue(node: Node) -> None:

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from ringcast import DurableActor, Node, handler
+from ringcast import DurableActor, Node, handler, props
 from ringcast.runtime.stores import Claim, Claimed, MemoryStore, Write, Written
 from ringcast.testing import Cluster, cluster, simulated
 from tests.borrowing import simulated_lending
@@ -134,3 +134,21 @@ async def test_an_ordinary_join_restarts_no_actor() -> None:
         await c.settled()
         assert await c.node(2).run(read_all) == [[1]] * len(KEYS)
         assert starts == Counter(KEYS)
+
+
+@simulated(limit=400)
+async def test_a_spawned_actor_that_ran_on_both_sides_has_the_latest_state() -> None:
+    async def add(number: int, node: Node) -> None:
+        await (await node.spawn(props(Stock), name="main")).add(number)
+
+    async def read(node: Node) -> list[int]:
+        await node.wait_for_members(3, 60)
+        return await (await node.spawn(props(Stock), name="main")).read()
+
+    async with cluster(3, hosts=[__name__], split_brain="continue") as c:
+        await c.partition([0], [1, 2])
+        await asyncio.sleep(15)
+        await c.node(1).run(partial(add, 1))
+        await c.node(0).run(partial(add, 2))
+        await c.heal()
+        assert await c.node(1).run(read) == [1, 2]

@@ -17,7 +17,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, Certainty, Code
 
 from ....routing.node_calls import FIRST_RETRY, LAST_RETRY
 from ....stores.group_commit import Batcher
-from ....stores.interfaces import FLOOR, Row, rolled_back_error
+from ....stores.interfaces import FLOOR, Row, replaced_error, rolled_back_error
 from ....transport import rpc
 from . import wire
 from .lenders import Lenders, name_of
@@ -150,6 +150,8 @@ class LenderLine:
             finally:  # Only a connection shows a member's rights. Not even the error of a limited one is believed.
                 self._require_full_rights(lender)
             self._lenders.confirm()
+            if self.store_id not in ("", store_id):
+                raise replaced_error(f"the SQLite store of {name_of(lender)}", store_id, self.store_id)
             self.store_id = store_id
             await self._require_last_write(lender)
             self._met = lender.identity

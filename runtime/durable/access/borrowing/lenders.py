@@ -124,6 +124,6 @@ class Lenders:
             return no_store_error(node, f"no member has a store to lend. {STORE_ADVICE}")
         return no_store_error(
             node,
-            f"{name_of(owner)} does not lend its store: only a SQLite file is lent, and not by ringcast 0.11. Give "
-            "this node the same PostgreSQL or Redis, with Node(store=…) or RINGCAST_STORE",
+            f"{name_of(owner)} does not lend its store: only a SQLite file is lent. Give this node the same "
+            "PostgreSQL or Redis, with Node(store=…) or RINGCAST_STORE. If that node runs ringcast 0.11, upgrade it",
         )

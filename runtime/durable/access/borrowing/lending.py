@@ -74,23 +74,24 @@ class StoreLending:
         node_calls.serve(rpc.REST_OF_ANSWER, self._rest)
 
     async def _lend(self, store_id: str, uses: Mapping[str, bool]) -> str:
-        """Register as a user of the rows that a borrower uses, and return the store's id."""
-        self._store_with(store_id)
-        await self._node_store.register_for_borrower(uses)
-        return self._node_store.store_id or ""
-
-    def _store_with(self, store_id: str) -> Store:
-        """Return the store, unless the borrower has opened another. `store_id` is empty if it has opened none."""
-        store = self._node_store.if_open
-        own_id = self._node_store.store_id
-        assert store is not None, "a node opens its configured store before it joins"
-        if store_id not in ("", own_id):
-            raise replaced_error(f"{store.name} on node {self._host.node_id}", own_id or "", store_id)
-        return store
+        """Return the store's id. Unless the borrower has opened another, register as a user of its rows."""
+        own_id = self._node_store.store_id or ""
+        if store_id in ("", own_id):
+            await self._node_store.register_for_borrower(uses)
+        return own_id
 
     async def _answer(self, store_id: str, requests: list[bytes], part_bytes: int) -> tuple[bytes, int]:
         """Carry out requests. Return the first part of their answers, and a ticket for the next part or 0."""
-        store = self._store_with(store_id)
+        store = self._node_store.if_open
+        own_id = self._node_store.store_id or ""
+        assert store is not None, "a node opens its configured store before it joins"
+        if store_id == own_id:
+            answers = await self._answers_of(store, requests)
+        else:  # A raised error would arrive without its mark of a lost store.
+            answers = [(None, wire.failure_of(replaced_error(store.name, own_id, store_id)))] * len(requests)
+        return self._next_part(memoryview(wire.pack(answers)), part_bytes)
+
+    async def _answers_of(self, store: Store, requests: list[bytes]) -> list[wire.Answer]:
         batch = _AnswerBatch(len(requests))
         begin_write = self._node_store.begin
         for place, request in enumerate(requests):
@@ -100,7 +101,7 @@ class StoreLending:
             else:
                 self._host.background(_carry_out(store, method, args, options, partial(batch.set, place)))
         await batch.is_complete.wait()
-        return self._next_part(memoryview(wire.pack(batch.answers)), part_bytes)
+        return batch.answers
 
     async def _rest(self, ticket: int, part_bytes: int) -> tuple[bytes, int]:
         """Return the next part of a long answer, and a ticket for the one after it or 0."""
@@ -124,7 +125,7 @@ class _AnswerBatch:
     """Collects the answers to the requests of one message, in their order."""
 
     def __init__(self, count: int) -> None:
-        self.answers: list[wire.Answer | None] = [None] * count
+        self.answers: list[wire.Answer] = [(None, None)] * count
         self.is_complete = asyncio.Event()
         self._missing = count
 

@@ -62,7 +62,7 @@ async def test_status_names_the_machine_that_has_the_file_and_is_waited_for(tmp_
         await eventually(lambda: len(worker.members) == 1)
         await asyncio.sleep(1.1)  # A report may be a second old.
         shown = await status(worker)
-        assert (shown.exit_code, f"wait for {name}" in shown.output) == (1, True)
+        assert (shown.exit_code, f"wait for {name}" in shown.stdout) == (1, True)
 
 
 async def test_answers_that_are_larger_than_a_message_arrive_whole(tmp_path: Path) -> None:
@@ -78,9 +78,12 @@ async def test_answers_that_are_larger_than_a_message_arrive_whole(tmp_path: Pat
         assert refused.value.certainty is NOT_SENT
 
 
-async def test_a_borrower_is_refused_by_another_store_than_it_has_opened(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_met_lender", [False, True])
+async def test_a_borrower_is_refused_by_another_store_than_it_has_opened(tmp_path: Path, has_met_lender: bool) -> None:
     async with borrowed_store(tmp_path) as store:
         store.line.store_id = "another"
+        if not has_met_lender:
+            store.line._met = None
         with pytest.raises(StoreError, match="is not the store that was opened") as refused:
             await store.claim(Claim("a", "one", 1, "node"))
         assert (loss_behind(refused.value), refused.value.certainty) == ("replaced", NOT_SENT)
@@ -89,8 +92,10 @@ async def test_a_borrower_is_refused_by_another_store_than_it_has_opened(tmp_pat
 async def test_another_cluster_is_refused_the_rows_that_only_a_borrower_uses(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    # The nodes of one process may always share a store.
-    monkeypatch.setattr(StoreUser, "may_join", lambda user, other: user.cluster == other.cluster)
+    def is_of_same_cluster(user: StoreUser, other: StoreUser) -> bool:
+        return user.cluster == other.cluster
+
+    monkeypatch.setattr(StoreUser, "may_join", is_of_same_cluster)  # Nodes of one process may always share a store.
     async with hub_and_worker(tmp_path, hosts=[__name__]) as (_, worker):
         await worker.ref(Shelf, "a").put("Emma")
         config = NodeConfig(store_start_timeout=0.1)
