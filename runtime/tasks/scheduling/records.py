@@ -175,7 +175,7 @@ class Span:
         """Join a line that is ordered by priority: behind the tasks of the same priority, or in front of them."""
         if is_first:
             line.insert(bisect.bisect_left(line, -self.priority, key=_lateness), self)
-        elif not line or line[-1].priority >= self.priority:
+        elif not line or line[-1].routine is self.routine or line[-1].priority >= self.priority:
             line.append(self)
         else:
             line.insert(bisect.bisect_right(line, -self.priority, key=_lateness), self)
