@@ -29,7 +29,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Iterable
 
-from ..features import Paths
+from ..features import CODE, Paths
 from ..member import Identity, Member, View
 from ..messages.effects import Effect, Send, SendDirect
 from ..messages.membership import DialBack
@@ -220,7 +220,7 @@ class EntryCheck:
 
     def _not_dialled_by(self, me: Member) -> list[Member]:
         """Return the members that have yet to connect to this node. None has to if it hosts nothing."""
-        others = self._others(me) if hosts_actors(me) else []
+        others = self._others(me) if _will_host(me) else []
         return [member for member in others if member.identity not in self._dialled_by]
 
     def _is_overdue(self, members: list[Member], now: float, leases: float = _ANSWER_LEASES) -> bool:
@@ -237,7 +237,7 @@ class EntryCheck:
         for member in asked:
             request = DialBack(member.id, me.address)
             if is_reached_host(member):
-                requests.append(SendDirect(member.address, DialBack(member.id if hosts_actors(me) else "", me.address)))
+                requests.append(SendDirect(member.address, DialBack(member.id if _will_host(me) else "", me.address)))
                 is_late = member.identity not in connected and self._is_overdue([member], now, _ANSWER_LEASES / 2)
                 if not is_late:
                     continue
@@ -248,3 +248,8 @@ class EntryCheck:
             if relay is not None:
                 requests.append(Send(relay.address, request))
         return requests
+
+
+def _will_host(me: Member) -> bool:
+    """Return whether others must reach this node. One that takes deployments announces its classes after joining."""
+    return hosts_actors(me) or CODE in me.features

@@ -9,6 +9,7 @@ import os
 import sqlite3
 import sys
 import traceback
+from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
@@ -38,6 +39,10 @@ if TYPE_CHECKING:
     from ..stores.transfer import TransferSource
 
 
+PATIENCE = 60
+"""The default of ``--timeout``."""
+
+
 class CheckFailed(click.ClickException):
     """The check could not be made. Exit code 1 is reserved for findings."""
 
@@ -64,7 +69,7 @@ class CheckFailed(click.ClickException):
     "--timeout",
     metavar="SECONDS",
     type=Seconds(0, min_open=True),
-    default=60,
+    default=PATIENCE,
     show_default=True,
     help="How long the replay of a run may make no progress.",
 )
@@ -103,22 +108,12 @@ def check(
         raise click.UsageError("give either --store or --backup")
     report = CheckReport(allowed_names=allow)
     output = _reserve_stdout() if as_json else sys.stdout
-    try:
-        # What the application prints must not get into the result.
-        with contextlib.redirect_stdout(sys.stderr), contextlib.closing(ProgressLine()) as progress:
-            node = _load_node(application)
-            source = _source(node, address, backup)
-            run_on_new_loop(
-                _check(node, source, sample, timeout, progress, report, is_own=address is None and backup is None)
-            )
-    except (ConfigError, StoreError, click.ClickException) as error:
-        raise CheckFailed(on_lines(str(error.args[0]))) from None
-    except sqlite3.Error as error:
-        raise CheckFailed(f"the check needs room for a copy of the store in $TMPDIR: {error}") from None
-    except KeyboardInterrupt:
-        raise CheckFailed("the check was interrupted before it had a result; run it again") from None
-    except (Exception, SystemExit, asyncio.CancelledError):  # such as from the function that makes the node
-        raise CheckFailed(on_lines(f"the check has failed:\n{traceback.format_exc().rstrip()}")) from None
+    # What the application prints must not get into the result.
+    with failing_check(), contextlib.redirect_stdout(sys.stderr):
+        node = _load_node(application)
+        source = _source(node, address, backup)
+        is_own = address is None and backup is None
+        run_on_new_loop(check_source(node, source, report, sample=sample, patience=timeout, is_own=is_own))
 
     for name in sorted(report.unused_names):
         click.echo(f"Note: --allow {name!r} matches nothing that it could accept.", err=True)
@@ -133,8 +128,23 @@ def check(
         }
         click.echo(json_line(document), file=output)
     else:
-        _print_report(report, source.name)
+        print_report(report, source.name)
     sys.exit(report.exit_code)
+
+
+@contextlib.contextmanager
+def failing_check() -> Generator[None]:
+    """Turn whatever keeps a check from its result into `CheckFailed`."""
+    try:
+        yield
+    except (ConfigError, StoreError, click.ClickException) as error:
+        raise CheckFailed(on_lines(str(error.args[0]))) from None
+    except sqlite3.Error as error:
+        raise CheckFailed(f"the check needs room for a copy of the store in $TMPDIR: {error}") from None
+    except KeyboardInterrupt:
+        raise CheckFailed("the check was interrupted before it had a result; run it again") from None
+    except (Exception, SystemExit, asyncio.CancelledError):  # such as from the function that makes the node
+        raise CheckFailed(on_lines(f"the check has failed:\n{traceback.format_exc().rstrip()}")) from None
 
 
 def _reserve_stdout() -> TextIO:
@@ -170,29 +180,31 @@ def _source(node: Node, address: str | None, backup: str | None) -> TransferSour
     return source_of(store() if callable(store) else store)
 
 
-async def _check(
+async def check_source(
     node: Node,
     source: TransferSource,
-    sample: int | None,
-    patience: float,
-    progress: ProgressLine,
     report: CheckReport,
     *,
+    sample: int | None = None,
+    patience: float,
     is_own: bool,
+    is_for_all_nodes: bool = False,
 ) -> None:
+    """Fill the report; see `CheckOptions`. `is_own` says that the source is the node's own store."""
     from ..check.checker import STALLED_MAX, CheckOptions, DeploymentChecker
     from ..check.snapshot import StoreSnapshot
 
     # A replay that had to queue for a thread would look to the engine like one that has lost its way.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(STALLED_MAX + 1))
-    with contextlib.closing(StoreSnapshot()) as snapshot:
+    with contextlib.closing(StoreSnapshot()) as snapshot, contextlib.closing(ProgressLine()) as progress:
         await snapshot.fill(source, lambda count: progress.show("reading", counted(count, "record")))
-        options = CheckOptions(sample, patience, getattr(source, "unsettled_rows", ()))
+        options = CheckOptions(sample, patience, getattr(source, "unsettled_rows", ()), is_for_all_nodes)
         checker = DeploymentChecker(node, snapshot, options, report)
         await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
         checker.check_providers()
         checker.check_classes(is_default_store=is_own and isinstance(node._options.store, DefaultStore))
-        await _check_store(node, source, snapshot, report, is_own=is_own)
+        # The nodes of a deployment have the store already. A check could take them for another cluster.
+        await _check_store(node, source, snapshot, report, is_own=is_own and not is_for_all_nodes)
 
 
 async def _check_store(
@@ -214,7 +226,8 @@ async def _check_store(
             report.add(name, None, problem)
 
 
-def _print_report(report: CheckReport, source_name: str) -> None:
+def print_report(report: CheckReport, source_name: str) -> None:
+    """Print a report for people."""
     _print_groups(report.findings, "")
     _print_groups(report.allowed, "Allowed: ")
     _print_groups(report.unchecked, "Not checked: ")

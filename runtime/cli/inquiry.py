@@ -44,6 +44,10 @@ TOO_OLD = f"runs a ringcast before 0.11, which is too old for the commands of 0.
 OLD_NODE_ADVICE = "use the node's own `ringcast` command, and upgrade it one release at a time"
 
 
+class LimitedPeer(HandshakeRefused):
+    """A request was not sent, because the node has a limited credential."""
+
+
 async def exchange(
     trust: Trust,
     address: str,
@@ -65,7 +69,7 @@ async def exchange(
         if trust.is_encrypted:
             peer = trust.peer(writer.get_extra_info("ssl_object"), CONTROL, expected)
             if refuses_limited and peer.allow is not None:
-                raise HandshakeRefused("it is a limited node")
+                raise LimitedPeer("it is a limited node")
         if request.get("what") == "status":
             request = {**request, SHARES_HOSTS: True}
         writer.write(framed(dict(request)))

@@ -63,10 +63,10 @@ class QueryOptions:
             is_for_project = has_project_secret(self.cluster)
             return Trust.found(self.secret, self.cluster, tls=self.tls, unique=unique, is_for_project=is_for_project)
 
-    def inquiry(self) -> Inquiry:
+    def inquiry(self, *, refuses_limited: bool = False) -> Inquiry:
         """Return an `Inquiry` for the selected cluster, whose nodes may have the project's secret or the user's."""
         trust = self.trust()
-        return Inquiry(trust, self.node, self.timeout, other=self._other_trust(trust))
+        return Inquiry(trust, self.node, self.timeout, refuses_limited=refuses_limited, other=self._other_trust(trust))
 
     def trust_in_use(self) -> Trust:
         """Like `trust`, but with the user's secret if the running nodes have that one."""

@@ -25,6 +25,8 @@ from ringcast.system.lifelines import Supervised, supervised
 from .systemd import Systemd
 
 READY = b"R"
+RESTART = 75
+"""The exit code of a worker of ``--code`` that wants to be started again at once."""
 ATTEMPTS = 3
 """Consecutive failed worker starts after which the supervisor gives up."""
 FIRST_DELAY = 0.2
@@ -39,8 +41,17 @@ REPEATED_SECONDS = 0.05
 class WorkerProcesses:
     """Keeps `count` processes of one Python program running."""
 
-    def __init__(self, program: Sequence[str], count: int, environment: Mapping[str, str], systemd: Systemd) -> None:
+    def __init__(
+        self,
+        program: Sequence[str],
+        count: int,
+        environment: Mapping[str, str],
+        systemd: Systemd,
+        *,
+        has_code: bool = False,
+    ) -> None:
         """Take Python's arguments for a program that takes a lifeline, and its environment."""
+        self._has_code = has_code
         self._program = program
         self._count = count
         self._environment = environment
@@ -81,6 +92,8 @@ class WorkerProcesses:
             code, was_ready, pid = await self._run_one()
             if self._stopping.is_set():
                 return
+            if self._has_code and code == RESTART:
+                continue
             self._never_ready = 0 if was_ready else self._never_ready + 1
             if self._never_ready >= ATTEMPTS:
                 self._gave_up = True

@@ -76,6 +76,10 @@ class DefaultStore:
 
         return SQLiteStore(self._file())
 
+    def exists(self) -> bool:
+        """Return whether a node has used this store."""
+        return self.is_local and self._file().exists()
+
     def _file(self) -> Path:
         name = quote(self.cluster, safe=" ")
         if len(name) > 200:  # too long for the name of a file

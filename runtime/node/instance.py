@@ -175,8 +175,8 @@ class NodeInstance:
             stalls=StallServer(options.trust, self.watchdog.stall),
         )
         self.membership = self.cluster_events.membership
-        self.reports = Reports(node, parts, self.membership, self.watchdog.longest_stall)
-        self._requests = NodeRequests(node, self._host, self.reports, options.trust, self.membership)
+        self.reports = Reports(node, parts, self.membership, self.watchdog.longest_stall, self._awaited_release)
+        self._requests = NodeRequests(node, self._host, self.reports, options, self.membership)
         self.control = Control(self._requests, options.trust, self._config)
 
     @property
@@ -187,7 +187,18 @@ class NodeInstance:
     @property
     def is_ready(self) -> bool:
         """See `Node.ready`."""
-        return self.is_running and self.parts.gate.is_open and self.parts.durable.store_loss is None
+        is_serving = self.is_running and self.parts.gate.is_open and self.parts.durable.store_loss is None
+        return is_serving and self.hosts_its_classes
+
+    @property
+    def hosts_its_classes(self) -> bool:
+        """False for a worker of ``up --code`` until its release is current, and the view lists its classes."""
+        if self.options.code is None:
+            return True
+        listed = self._host.members.get(self.id)
+        if listed is None or not self.options.code.may_host(listed.incarnation):
+            return False
+        return listed.hosts_by_value == self.options.hosts_by_value and bool(listed.hosts) == bool(self._hosted())
 
     @property
     def was_drained(self) -> bool:
@@ -243,7 +254,7 @@ class NodeInstance:
 
     async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None]) -> None:
         """Open what actors need, and then become a member, because calls may arrive from that moment on."""
-        self.membership.update(hosts=classes, describe=hosting_features)
+        self.membership.update(hosts=classes if self._may_host() else frozenset(), describe=hosting_features)
         if self.http is not None:  # early, so that probes are answered during the other steps
             self.http.open(self)
         await self.providers.open()
@@ -593,16 +604,27 @@ class NodeInstance:
     def _hosted(self) -> frozenset[str]:
         return hosted_with(self.options)
 
+    def _may_host(self) -> bool:
+        return self.options.code is None or self.options.code.may_host(self.membership.me.incarnation)
+
+    def _awaited_release(self) -> str:
+        """Return what the node waits for, if it has its lease and lacks only the current code."""
+        code = self.options.code
+        return code.waits_for if code is not None and self.parts.gate.is_open and not self.hosts_its_classes else ""
+
     def _class_defined(self) -> None:
         """Schedule the announcement of a newly defined actor class. May be called on any thread."""
-        self.cluster_events.from_thread(lambda: self.loop.call_later(NEW_CLASS_DELAY, self._update_hosts))
+        self.cluster_events.from_thread(lambda: self.loop.call_later(NEW_CLASS_DELAY, self.update_hosts))
 
-    def _update_hosts(self) -> None:
+    def update_hosts(self) -> None:
+        """Announce the classes that the node hosts now."""
         names = self._hosted()
         if not self.is_running:
             return
 
-        if names != self.membership.me.hosts:
+        if not self._may_host():
+            self.membership.update(hosts=frozenset(), describe=hosting_features, hosts_by_value=False)
+        elif self.options.code is not None or names != self.membership.me.hosts:
             self._announce(names)
         else:
             self.parts.durable.class_defined()
@@ -610,7 +632,7 @@ class NodeInstance:
 
     def _announce(self, names: frozenset[str]) -> None:
         try:
-            self.membership.update(hosts=names, describe=hosting_features)
+            self.membership.update(hosts=names, describe=hosting_features, hosts_by_value=self.options.hosts_by_value)
         except ConfigError as error:
             self.log.error("this node cannot host the classes that were defined after its start", error=str(error))
         else:

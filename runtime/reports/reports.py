@@ -27,7 +27,7 @@ from ringcast.errors import NodeStopped, Unreachable
 from ...actors.actor import imported_types
 from ...actors.job_target import has_schedule, is_job_class
 from ...actors.placement import rules_of
-from ...discovery.features import EVEN_LOADS
+from ...discovery.features import CODE, EVEN_LOADS
 from ...discovery.host_name import host_of
 from ...discovery.partitions.serving_hosts import prefer_serving
 from ...discovery.partitions.weights import USUAL_WEIGHT, weight_of
@@ -142,6 +142,7 @@ class Reports:
         parts: ReportedParts,
         membership: Membership,
         longest_stall: Callable[[], float],
+        awaited_release: Callable[[], str],
     ) -> None:
         """Register the RPC method. Nothing is measured until a report is requested."""
         self.node = node
@@ -149,6 +150,7 @@ class Reports:
         self.supervision = parts.supervision
         self.store = parts.store
         self.longest_stall = longest_stall
+        self._awaited_release = awaited_release
         self.may_found = parts.options.may_found
         self.expect = parts.options.expect
         self.checkpoints = parts.checkpoints
@@ -215,7 +217,8 @@ class Reports:
         """Return the installed view (or the last known one), and what the node waits for if it is not ready."""
         installed = self.host.view
         reason = self._membership.waiting_reason
-        return installed if installed is not None else reason.view, "" if self.node.ready else reason.waits_for
+        waits_for = "" if self.node.ready else self._awaited_release() or reason.waits_for
+        return installed if installed is not None else reason.view, waits_for
 
     def disk_fault(self) -> str | None:
         """Return why this node cannot write to its ``data_dir``, if its last attempt has failed or hangs."""
@@ -232,6 +235,8 @@ class Reports:
         preferred = set(prefer_serving(view, tuple(member.id for member in view.members)))
         for member in view.members:
             row = _row_of(member)
+            if CODE in member.features:
+                row["release"] = member.features[CODE].partition(" ")[0]
             if member.id not in preferred:
                 row["is_script"] = True
             if EVEN_LOADS in member.features:

@@ -15,7 +15,7 @@ from typing import Any
 from unittest import mock
 from urllib.parse import urlencode, urlsplit
 
-from tests.large.deployment import eventually
+from tests.large.deployment import PATIENCE, eventually
 from tests.large.operating import STATEMENTS, Operator
 from tests.large.size import APPROVALS, CUSTOMERS, POOL_SIZE, class_name, job_name
 from tests.servers import free_port
@@ -353,6 +353,17 @@ def add_and_drain_a_node(operator: Operator) -> None:
         node.wait()
     operator.deployment.settle()
     operator.used.add("up")
+
+
+@case("deploy")
+def deploy_to_a_new_worker(operator: Operator) -> None:
+    words = ("up", "--code", "code", "--seed", operator.address, "--listen", "127.0.0.1:0", "--json")
+    with operator.deployment.background(*words) as worker:
+        worker.read()
+        line = f"deploy {APPLICATION} --wait {PATIENCE}"
+        deployed = operator.json(line, statements=math.inf, requests=math.inf)
+        assert [one["release"] for one in deployed["workers"]] == [deployed["release"]]
+    operator.deployment.settle()
 
 
 @case("dissolve")

@@ -39,12 +39,13 @@ LIMIT = 60.0
 SERVED_ELSEWHERE = {
     "blocking-code": ["sensors.py"],
     "django-tasks": ["shop/progress.py"],
+    "lan": ["catalog.py"],
     "models": ["tensors.py"],
     "production": ["web.py"],
     "rooms": ["shop/asgi.py", "shop/urls.py"],
     "streams": ["kafka_log.py"],
 }
-"""The programs that need a web server, PyTorch or a broker, by their page. Tests in integration/ run them."""
+"""The programs that need a web server, PyTorch, a LAN or a broker, by their page. Tests in integration/ run them."""
 SILENT = {
     "agents": ["ag_ui_route.py", "support.py"],
     "gateway": ["litestar_carts.py"],

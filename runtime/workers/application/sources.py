@@ -113,6 +113,10 @@ class Sources:
             return False
         return package in sys.modules or package in self._named_packages
 
+    def local_modules(self) -> dict[str, bool]:
+        """Return the modules that are marked not to be sent, each with whether it is a package."""
+        return {name: file.sent[2] for name, file in self._files.items() if file.is_local}
+
     def refresh(self) -> None:
         """Follow imports, reloads and edits. Without any, this is quick."""
         if self._is_outdated():

@@ -78,7 +78,7 @@ def test_options_round_trip_through_a_workers_arguments(arguments: list[str]) ->
 
 def parsed(arguments: list[str]) -> Up:
     params: dict[str, Any] = up.make_context("up", list(arguments)).params
-    return Up(**{name: value for name, value in params.items() if name not in ("workers", "lifeline")})
+    return Up(**{name: value for name, value in params.items() if name not in ("workers", "lifeline", "rehearse")})
 
 
 @pytest.fixture

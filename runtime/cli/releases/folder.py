@@ -1,0 +1,226 @@
+"""`CodeFolder`: the folder of ``up --code``. The workers of one machine may share it.
+
+    DIGEST/           a release's modules
+    DIGEST.archive    the same as they were sent. A process that uses the release holds a shared lock on this file.
+    current           the latest release with which a worker has started
+    NAME.restart      what a worker that restarts passes to its next process
+
+Everything is synced before it gets its name, so a power cut leaves no part of a release.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import re
+import shutil
+import sys
+from collections.abc import Generator
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+
+from ringcast.errors import ConfigError
+from ringcast.system import files
+from ringcast.system.locks import lock
+
+from ...workers.application.importer import LOCAL
+from .archive import ModuleSource, ReleaseArchive, digest_of
+from .release import DIGEST, CodeRelease
+
+_STAND_IN = """\
+# ringcast: local
+# Each machine has its own copy of this module. The release's packages would hide it, so this file runs it.
+def _run_own_copy(relative):
+    import os, sys
+
+    paths = (os.path.join(root, relative) for root in sys.path)
+    own = next((path for path in paths if os.path.isfile(path) and not os.path.samefile(path, __file__)), None)
+    if own is None:
+        raise ModuleNotFoundError(f"{__name__} is marked `# ringcast: local`, and this machine has no {relative}")
+    globals()["__file__"] = own
+    globals().get("__path__", []).append(os.path.dirname(own))
+    with open(own, "rb") as file:
+        exec(compile(file.read(), own, "exec"), globals())
+
+
+_run_own_copy(RELATIVE)
+"""
+
+
+@dataclass(slots=True)
+class RestartNote:
+    """What a worker knows from its previous process.
+
+    Attributes:
+        worker: A name by which the command recognises the worker, whose id may change.
+        target: The `CodeRelease.feature` of the release to start with. If empty, that is the current one.
+        port: The port on which it has listened, or 0.
+        peers: The addresses of the other members.
+        failures: Why releases do not run here, by their digests.
+    """
+
+    worker: str = field(default_factory=lambda: os.urandom(8).hex())
+    target: str = ""
+    port: int = 0
+    peers: list[str] = field(default_factory=list[str])
+    failures: dict[str, str] = field(default_factory=dict[str, str])
+
+
+class CodeFolder:
+    """The releases on one machine. Its methods block, and raise `OSError` if the disk fails."""
+
+    def __init__(self, path: str) -> None:
+        """Create the folder. Raise `ConfigError` if it cannot be written."""
+        self._path = Path(path).expanduser().absolute()
+        self._held: dict[str, int] = {}
+        """The locked descriptor of each archive that this process uses."""
+        try:
+            self._path.mkdir(0o700, parents=True, exist_ok=True)
+            os.close(files.open_file(self._path / "lock"))
+        except OSError as error:
+            raise ConfigError(f"--code {path}: it takes a folder that this node may write to: {error}") from None
+
+    @contextlib.contextmanager
+    def _alone(self) -> Generator[None]:
+        """Keep the machine's other workers, and other threads, from changing the folder."""
+        descriptor = files.open_file(self._path / "lock")
+        try:
+            lock(descriptor, waits=True)
+            yield
+        finally:
+            os.close(descriptor)
+
+    # ---- releases ----
+
+    def _archive_path(self, digest: str) -> Path:
+        return self._path / f"{digest}.archive"
+
+    def packed(self, digest: str) -> bytes:
+        """Return a release as it was sent."""
+        return self._archive_path(digest).read_bytes()
+
+    def install(self, packed: bytes) -> str:
+        """Unpack a release unless it is there, `hold` it, and return its digest."""
+        archive = ReleaseArchive.unpacked(packed)
+        digest = digest_of(packed)
+        with self._alone():
+            if not self._is_whole(digest):
+                self._unpack(archive, self._path / digest)
+                self._write(self._archive_path(digest), packed)
+            self._hold(digest)
+        return digest
+
+    def _is_whole(self, digest: str) -> bool:
+        return self._archive_path(digest).is_file() and (self._path / digest).is_dir()
+
+    def _unpack(self, archive: ReleaseArchive, root: Path) -> None:
+        unfinished = self._path / "unpacking"
+        for leftover in (unfinished, root):
+            shutil.rmtree(leftover, ignore_errors=True)
+        unfinished.mkdir()
+        for name, module in archive.modules.items():
+            relative = name.replace(".", "/") + ("/__init__.py" if module.is_package else ".py")
+            path = unfinished / relative
+            path.parent.mkdir(parents=True, exist_ok=True)
+            _write_synced(path, self._content_of(module, relative))
+        for folder, _, _ in os.walk(unfinished):
+            files.flush_folder(Path(folder))
+        files.replace(unfinished, root)
+
+    def _content_of(self, module: ModuleSource, relative: str) -> bytes:
+        """Return a module's source, or a stand-in if the sender or this machine has marked its copy as local."""
+        copies = (Path(root, relative) for root in sys.path if Path(root).parent != self._path)
+        if module.source is None or any(copy.is_file() and LOCAL.search(copy.read_bytes()) for copy in copies):
+            return _STAND_IN.replace("RELATIVE", ascii(relative)).encode()
+        return module.source
+
+    def hold(self, digest: str) -> bool:
+        """Keep all workers from removing a release. Return False if it is not there."""
+        with self._alone():
+            if is_there := self._is_whole(digest):
+                self._hold(digest)
+        return is_there
+
+    def _hold(self, digest: str) -> None:
+        if digest not in self._held:
+            self._held[digest] = files.open_file(self._archive_path(digest))
+            lock(self._held[digest], is_shared=True, waits=True)
+
+    def activate(self, digest: str) -> tuple[str, ...]:
+        """Put a release first on the import path, and return the modules to import."""
+        sys.path.insert(0, str(self._path / digest))
+        return ReleaseArchive.unpacked(self.packed(digest)).entry_modules
+
+    def current(self) -> CodeRelease | None:
+        """Return the latest release with which a worker has started."""
+        try:
+            return CodeRelease.parse((self._path / "current").read_text(errors="replace"))
+        except FileNotFoundError:
+            return None
+
+    def set_current(self, release: CodeRelease) -> None:
+        """Record that a worker runs a release. Once that is settled, remove the releases that no worker uses."""
+        with self._alone():
+            current = self.current()
+            if current is None or release > current:
+                current = release
+                self._write(self._path / "current", release.feature.encode())
+            if release.is_settled:
+                self._remove_unused(kept={release.digest, current.digest})
+
+    def _remove_unused(self, kept: set[str]) -> None:
+        for digest in self._held.keys() - kept:
+            os.close(self._held.pop(digest))
+        kept = kept | {note.target.partition(" ")[0] for _, note in self._notes()}
+        for path in self._path.glob("*.archive"):
+            if re.fullmatch(DIGEST, path.stem) and path.stem not in kept and not _is_held(path):
+                files.remove(path)
+                shutil.rmtree(self._path / path.stem, ignore_errors=True)
+
+    def close(self) -> None:
+        """Let go of all releases."""
+        while self._held:
+            os.close(self._held.popitem()[1])
+
+    # ---- restarts ----
+
+    def leave_note(self, note: RestartNote) -> None:
+        """Store a note for the next worker that starts."""
+        with self._alone():
+            self._write(self._path / f"{note.worker}.restart", json.dumps(asdict(note)).encode())
+
+    def take_note(self) -> RestartNote:
+        """Return a note and remove it, so that a release which kills its process is not started again."""
+        with self._alone():
+            for path, note in self._notes():
+                files.remove(path)
+                return note
+        return RestartNote()
+
+    def _notes(self) -> list[tuple[Path, RestartNote]]:
+        return [(path, RestartNote(**json.loads(path.read_bytes()))) for path in self._path.glob("*.restart")]
+
+    def _write(self, path: Path, content: bytes) -> None:
+        unfinished = self._path / "writing"
+        _write_synced(unfinished, content)
+        files.replace(unfinished, path)
+        files.flush_folder(self._path)
+
+
+def _write_synced(path: Path, content: bytes) -> None:
+    with path.open("wb") as file:
+        file.write(content)
+        file.flush()
+        files.flush_to_disk(file.fileno())
+
+
+def _is_held(path: Path) -> bool:
+    descriptor = files.open_file(path)
+    try:
+        lock(descriptor)
+    except BlockingIOError:
+        return True
+    finally:
+        os.close(descriptor)
+    return False

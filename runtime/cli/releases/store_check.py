@@ -1,0 +1,54 @@
+"""Runs `ringcast check` for a deployment: one worker checks all classes of the release, whichever machines run them."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ringcast.errors import ConfigError
+
+from ....actors.actor import imported_type
+from ...check.report import CheckReport
+from ...check.sources import source_of
+from ...node.default_store import DefaultStore
+from ...run import run_on_new_loop
+from ..check import PATIENCE, check_source, failing_check, print_report
+
+if TYPE_CHECKING:
+    from ...node.node import Node
+    from ...stores.transfer import TransferSource
+
+
+def check_store(node: Node, allow: Sequence[str], elsewhere: Sequence[str]) -> str:
+    """Return the report of a check without findings, or else raise `ConfigError` with it.
+
+    Args:
+        node: The release's node, which has not started.
+        allow: The names of ``--allow``.
+        elsewhere: The classes that other members than the workers host. The release need not have them.
+    """
+    try:
+        source = _own_source(node)
+    except ConfigError as error:
+        return f"Nothing was checked: {error}"
+    if source is None:
+        return "Nothing was checked, because the cluster has no store."
+
+    report = CheckReport(allowed_names=[*allow, *(name for name in elsewhere if imported_type(name) is None)])
+    with failing_check():
+        run_on_new_loop(check_source(node, source, report, patience=PATIENCE, is_own=True, is_for_all_nodes=True))
+    with contextlib.redirect_stdout(io.StringIO()) as printed:
+        print_report(report, source.name)
+    if report.exit_code:
+        raise ConfigError(printed.getvalue().strip())
+    return printed.getvalue().strip()
+
+
+def _own_source(node: Node) -> TransferSource | None:
+    """Raise `ConfigError` if the node's store cannot be read from outside."""
+    store = node._options.store
+    if isinstance(store, DefaultStore) and not store.exists():
+        return None
+    return source_of(store() if callable(store) else store)

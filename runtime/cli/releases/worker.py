@@ -1,0 +1,327 @@
+"""`CodeWorker`: keeps a node of ``up --code`` on the cluster's release.
+
+Each incarnation of a worker joins without hosting anything; see `Member.reborn`. At each view the worker asks
+`release_to_take`. It hosts its classes if the answer is None. Otherwise it stops hosting, fetches that release, tries
+it, and restarts with it.
+
+A release becomes the folder's current one only once a node has started with it. If it fails before that, the worker
+starts again with the release before, or with none. So it can still be reached by the next deployment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any
+
+from ringcast._timing.clock import monotonic
+from ringcast.errors import ConfigError, HandshakeRefused, RingcastError
+from ringcast.logger import get_logger
+from ringcast.security.audit import audit
+
+from ....discovery.features import CODE, UNLIMITED
+from ....discovery.transport.address import ListenOn, join_address, split_address
+from ..inquiry import LimitedPeer, exchange
+from .archive import digest_of
+from .deploy_requests import DeployRequests
+from .folder import CodeFolder, RestartNote
+from .release import CodeRelease, release_to_take
+
+if TYPE_CHECKING:
+    from ringcast.security.identity import Identity
+
+    from ....discovery.member import Member
+    from ....discovery.sources.source import Announcement
+    from ...node.node import Node
+    from ...node.options import Options
+
+Rehearse = Callable[[Mapping[str, Any], float | None], Awaitable[str]]
+"""Takes an order and a time limit; see `rehearsal.rehearse`."""
+
+RETRY = 60.0
+"""Seconds after which a release that has failed is tried again, because a missing package may have been installed."""
+
+IMPORT_TIMEOUT = 300.0
+"""Seconds for the import of a release that the worker has fetched by itself."""
+
+FETCH_TIMEOUT = 10.0
+
+LOOK_EVERY = 1.0
+"""Seconds between two decisions while the view stays the same."""
+
+SPARE_PORTS = 20
+"""How many further ports a worker tries that may listen on any, if its former one has been taken."""
+
+
+class FormerPeers:
+    """A discovery source with the members that a worker had before its restart. It may have been their only seed."""
+
+    is_explicit = False
+
+    def __init__(self, addresses: Sequence[str]) -> None:
+        self._addresses = addresses
+
+    async def start(
+        self, announcement: Announcement, found: Callable[[str], None], gone: Callable[[str], None]
+    ) -> None:
+        """Report each address once."""
+        for address in self._addresses:
+            found(address)
+
+    async def announce(self, announcement: Announcement) -> None:
+        """Do nothing."""
+
+    async def stop(self) -> None:
+        """Do nothing."""
+
+
+def require_deployable(options: Options) -> None:
+    """Raise `ConfigError` if a node with these options must not run code that is sent to it."""
+    if options.trust.is_limited:
+        raise ConfigError("--code cannot be used with a limited credential: give this node the cluster's secret")
+    if not options.config.allows_pickle(is_encrypted=options.trust.is_encrypted):
+        raise ConfigError(
+            "--code runs code that other machines send, which pickle=False forbids, as does tls=False by default: "
+            "remove that setting, or install the code and name its modules"
+        )
+
+
+class CodeWorker:
+    """One process of a worker.
+
+    Attributes:
+        release: The release that this process has imported.
+        note: What the previous process has passed on, which becomes the note for the next one.
+        must_restart: Set when the node is to leave, and the process to start again.
+        has_started: Whether the node has hosted its classes, and started its supervisors.
+    """
+
+    node: Node
+
+    def __init__(self, folder: CodeFolder, rehearse: Rehearse) -> None:
+        """Choose the release to start with."""
+        self.folder = folder
+        self.rehearse = rehearse
+        self.note: RestartNote = folder.take_note()
+        self.must_restart = asyncio.Event()
+        self.has_started = False
+        current = folder.current()
+        self._stored = current if current is not None and folder.hold(current.digest) else None
+        self.release = next(filter(self._can_start, (CodeRelease.parse(self.note.target), self._stored)), None)
+        self.note.target = ""
+        self._requests = DeployRequests(self)
+        self._hosting_incarnation: int | None = None
+        self._trouble = ""
+        self._retry_at = monotonic() + RETRY
+        self._impostors: set[str] = set()
+        """The limited members that have announced a release."""
+        self._log = get_logger("ringcast")
+
+    def _can_start(self, release: CodeRelease | None) -> bool:
+        return release is not None and release.digest not in self.note.failures and self.folder.hold(release.digest)
+
+    def attach(self, node: Node) -> None:
+        """Make an unstarted node this worker's, at the address and with the peers that the previous one had."""
+        options = node._options
+        require_deployable(options)
+        peers = FormerPeers(self.note.peers)
+        if self.note.peers and options.discovery:  # How it searches decides its generated secret, which must stay.
+            options = replace(options, discovery=(*options.discovery, peers))
+        elif self.note.peers:  # A store would refuse a node that looks for nobody, while others use it.
+            options = options.with_sources([peers])
+        listen = _from_port(ListenOn.parse(options.listen), self.note.port) or options.listen
+        node._replace_instance(replace(options, code=self, listen=listen))
+        self.node = node
+
+    # ---- for the node: see `DeployedCode` ----
+
+    @property
+    def feature(self) -> str:
+        """The value of the feature `CODE`."""
+        return "" if self.release is None else self.release.feature
+
+    @property
+    def waits_for(self) -> str:
+        """Why the worker hosts nothing."""
+        return f"the cluster's release: {self._trouble}" if self._trouble else "the cluster's release"
+
+    def may_host(self, incarnation: int) -> bool:
+        """Return whether this incarnation of the node has found its release to be current."""
+        return incarnation == self._hosting_incarnation
+
+    async def answer(self, request: dict[str, Any], asker: str, who: Identity | None) -> dict[str, Any]:
+        """Answer the command, or another worker."""
+        return await self._requests.answer(request, asker, who)
+
+    # ---- changing the release ----
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether the worker hosts nothing, because it cannot get or run the cluster's release."""
+        return bool(self._trouble)
+
+    async def switch_to(self, release: CodeRelease) -> None:
+        """Run a release that is installed. If only its number or its state is new, that needs no restart."""
+        if self.release is None or release.digest != self.release.digest:
+            self._log.info("node restarts with another release", node=self.node.id, release=release.digest)
+            self.restart(release)
+        elif release > self.release:
+            self.release = release
+            self.node._membership.update(features={CODE: release.feature})
+            await self._record_release()
+
+    def restart(self, release: CodeRelease | None) -> None:
+        """Make the node leave, and the process start again with a release."""
+        node = self.node
+        self.note.target = "" if release is None else release.feature
+        self.note.port = split_address(node.address)[1]
+        self.note.peers = [member.address for member in node.members if member.id != node.id]
+        self.must_restart.set()
+
+    def fall_back(self, why: str) -> None:
+        """Make the next process start without this one's release, with which the node could not start."""
+        assert self.release is not None
+        self._fail(self.release.digest, why)
+        self.note.target = ""
+        self.must_restart.set()
+
+    def _fail(self, digest: str, why: str) -> None:
+        if self.note.failures.get(digest) != why:
+            self._log.error("a release does not run on this node", release=digest, error=why)
+        self.note.failures[digest] = why
+        self._retry_at = monotonic() + RETRY
+
+    async def _record_release(self) -> None:
+        if self.release is not None and self.has_started:
+            try:
+                await asyncio.to_thread(self.folder.set_current, self.release)
+            except OSError as error:
+                self._log.error("the folder of --code cannot be written", error=str(error))
+
+    # ---- following the cluster ----
+
+    async def run(
+        self, ends: Collection[asyncio.Task[Any]], set_up: Callable[[], Awaitable[None]], on_ready: Callable[[], None]
+    ) -> None:
+        """Follow the cluster with the started node, until it must restart or one of `ends` is done.
+
+        Args:
+            ends: The tasks that wait for other reasons to leave.
+            set_up: Called when the node first hosts its classes. If it raises, the release has failed.
+            on_ready: Called once after that, or before if the worker is stuck.
+        """
+        following = asyncio.create_task(self._follow(set_up, on_ready))
+        restarting = asyncio.create_task(self.must_restart.wait())
+        await asyncio.wait([following, restarting, *ends], return_when=asyncio.FIRST_COMPLETED)
+        restarting.cancel()
+        following.cancel()
+        self._requests.end_deployment()
+        await asyncio.wait([following])
+        if not following.cancelled():
+            following.result()
+
+    async def _follow(self, set_up: Callable[[], Awaitable[None]], on_ready: Callable[[], None]) -> None:
+        instance = self.node._instance
+        is_reported = False
+        while instance.is_running and not self.must_restart.is_set():
+            view = self.node._host.view
+            await self._decide()
+            if instance.hosts_its_classes and not self.has_started:
+                await set_up()
+                self.has_started = True
+                await self._record_release()
+            if not is_reported and (self.has_started or self.is_stuck or instance.parts.classes.stands_by):
+                is_reported = True
+                on_ready()
+            if view is self.node._host.view:
+                await self._wait_for_event()
+
+    async def _wait_for_event(self) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LOOK_EVERY):
+                await anext(self.node.events(), None)
+
+    async def _decide(self) -> None:
+        while not self.must_restart.is_set():
+            members = self.node._host.members
+            me = members.get(self.node.id)
+            if me is None:  # the node stands by
+                return
+            holders = self._holders(members.values())
+            known = [*holders, *filter(None, [self._stored])]
+            is_joining = not self.may_host(me.incarnation)
+            wanted = release_to_take(self.release, known, is_joining=is_joining, failed=self.note.failures)
+            if wanted is None:
+                self._trouble = ""
+                self._host_in(me.incarnation)
+                return
+            if self.release is not None and wanted.digest == self.release.digest:
+                await self.switch_to(wanted)
+                continue
+
+            self._host_in(None)
+            if wanted.digest in self.note.failures and monotonic() < self._retry_at:
+                self._trouble = self.note.failures[wanted.digest]
+                return
+            if not await self._take(wanted, holders.get(wanted, [])):
+                return
+
+    def _holders(self, members: Iterable[Member]) -> dict[CodeRelease, list[Member]]:
+        """Return the releases that other members run."""
+        holders: dict[CodeRelease, list[Member]] = {}
+        for member in members:
+            is_trusted = UNLIMITED in member.features and member.id not in self._impostors
+            if is_trusted and member.id != self.node.id and (release := CodeRelease.announced_in(member.features)):
+                holders.setdefault(release, []).append(member)
+        return holders
+
+    def _host_in(self, incarnation: int | None) -> None:
+        if incarnation != self._hosting_incarnation:
+            self._hosting_incarnation = incarnation
+            self.node._instance.update_hosts()
+
+    async def _take(self, release: CodeRelease, holders: Sequence[Member]) -> bool:
+        """Restart with a release, or note why it fails. Return False if no member has sent it."""
+        try:
+            if not await asyncio.to_thread(self.folder.hold, release.digest):
+                packed = await self._fetch(release.digest, holders)
+                if packed is None:
+                    return False
+                await asyncio.to_thread(self.folder.install, packed)
+            self._trouble = ""
+            await self.rehearse({"digest": release.digest}, IMPORT_TIMEOUT)
+        except (RingcastError, OSError) as error:
+            self._fail(release.digest, str(error))
+        else:
+            if not self.must_restart.is_set():  # a deployment may have come first
+                self.note.failures.pop(release.digest, None)
+                audit("release taken", node=self.node.id, release=release.digest)
+                await self.switch_to(release)
+        return True
+
+    async def _fetch(self, digest: str, holders: Sequence[Member]) -> bytes | None:
+        request = {"what": "release", "action": "fetch", "digest": digest}
+        for member in holders:
+            with contextlib.suppress(OSError, EOFError, ValueError, HandshakeRefused):  # It may be restarting.
+                async with asyncio.timeout(FETCH_TIMEOUT):
+                    try:
+                        answer = await exchange(
+                            self.node._options.trust, member.address, request, member.id, refuses_limited=True
+                        )
+                    except LimitedPeer:
+                        self._impostors.add(member.id)
+                        continue
+                packed: bytes = answer.get("archive", b"")
+                if digest_of(packed) == digest:
+                    return packed
+        self._trouble = f"no member has sent release {digest} yet"
+        return None
+
+
+def _from_port(listen: ListenOn, port: int) -> str | None:
+    """Return the ``listen`` that begins with a worker's former port, if it may have that."""
+    if port and listen.first_port == 0:
+        return f"{join_address(listen.host, port)}-{min(port + SPARE_PORTS, 65535)}"
+    return f"{join_address(listen.host, port)}-{listen.last_port}" if port in listen.ports[1:] else None

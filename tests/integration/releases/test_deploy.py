@@ -1,0 +1,295 @@
+"""`ringcast deploy` with real workers: what users are promised."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests.integration.releases.workers import Site, kill_family, running_site, until
+
+pytestmark = pytest.mark.slow
+
+APP = """
+import os, time
+from pathlib import Path
+from ringcast import Actor, DurableActor, Labels, job
+from version import VERSION
+
+MACHINE = os.environ.get("MACHINE")
+
+def note(file, *words):
+    with Path(os.environ["SITE"], file).open("a") as lines:
+        lines.write(" ".join(map(str, words)) + "\\n")
+
+class Model(Actor, name="app.Model"):
+    async def on_start(self):
+        note("started", MACHINE, VERSION)
+
+    async def stay(self):
+        await self.context.keep_running()
+
+    async def version(self):
+        return f"{MACHINE} {VERSION}"
+
+@job(name="app.work")
+def work(number):
+    time.sleep(0.5)
+    note("done", number, VERSION)
+"""
+
+ASK_ALL = "return sorted({await node.ref(app.Model, key).version() for key in range(40)})"
+
+AT_REAL_START = """
+import os, sys
+VERSION = 2
+if os.environ.get("MACHINE") == "b" and "--rehearse" not in sys.argv:
+    {}
+"""
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[Site]:
+    with running_site(tmp_path) as site:
+        site.edit(app=APP, version="VERSION = 1")
+        yield site
+
+
+def store_of(site: Site) -> dict[str, str]:
+    return {"RINGCAST_STORE": f"sqlite:///{site.folder / 'store.db'}"}
+
+
+@pytest.mark.smoke
+def test_an_edit_and_its_rollback_reach_all_workers(site: Site) -> None:
+    workers = [site.worker("a"), site.worker("b")]
+    addresses = [worker.address for worker in workers]
+    first = json.loads(site.ringcast("deploy", "app", "--json"))
+    assert site.python(ASK_ALL) == ["a 1", "b 1"]
+    assert site.releases() == [first["release"]] * 2
+
+    site.edit(version="VERSION = 2")
+    assert site.ringcast("deploy", "app").count("runs release") == 2
+    assert site.python(ASK_ALL) == ["a 2", "b 2"]
+
+    site.edit(version="VERSION = 1")
+    assert json.loads(site.ringcast("deploy", "app", "--json"))["release"] == first["release"]
+    assert site.python(ASK_ALL) == ["a 1", "b 1"]
+
+    site.ringcast("deploy", "app")  # the same code restarts nothing
+    assert [len(worker.starts) for worker in workers] == [4, 4]
+    assert [worker.address for worker in workers] == addresses
+    assert [path.name for path in (workers[0].home / "code").glob("*.archive")] == [f"{first['release']}.archive"]
+    deployed = [event for event in map(json.loads, site.lines("audit")) if event["event"] == "release deployed"]
+    assert len(deployed) == 8
+    assert all("@" in event["by"] for event in deployed)
+
+    site.ringcast("drain", workers[1].address)
+    workers[0].process.terminate()
+    assert [worker.process.wait() for worker in workers] == [0, 0]
+
+
+def test_a_backlog_loses_and_repeats_no_job(site: Site) -> None:
+    workers = [site.worker(name, **store_of(site)) for name in "ab"]
+    site.ringcast("deploy", "app")
+    site.environment |= store_of(site)
+    site.python("for number in range(120): await node.enqueue(app.work, number)")
+    until(lambda: site.lines("done"))
+    site.edit(version="VERSION = 2")
+    assert "No findings" in site.ringcast("deploy", "app")
+    until(lambda: len(site.lines("done")) >= 120)
+    done = [line.split() for line in site.lines("done")]
+    assert Counter(int(number) for number, _ in done) == Counter(range(120))
+    assert {version for _, version in done} == {"1", "2"}
+    children = psutil.Process(workers[0].process.pid).children()
+    assert not [child for child in children if child.status() == psutil.STATUS_ZOMBIE]
+
+
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [
+        ("import missing_package", "No module named 'missing_package'"),
+        ("os._exit(3)", "has ended with code 3"),
+        ("raise SystemExit('no GPU')", "no GPU"),
+        ("time.sleep(600)", "has not ended within 8 s"),
+    ],
+)
+def test_a_failed_import_names_the_machine_and_changes_nothing(site: Site, fault: str, cause: str) -> None:
+    good, bad = site.worker("a"), site.worker("b")
+    site.edit(version=f"import os, time\nVERSION = 2\nif os.environ.get('MACHINE') == 'b': {fault}")
+    said = site.ringcast("deploy", "app", "--wait", "8", code=1)
+    assert cause in said
+    assert bad.address in said
+    assert good.address not in said
+    assert "Nothing was changed" in said
+    assert site.releases() == [None, None]
+    assert len(good.starts) == len(bad.starts) == 1
+
+
+COUNTER = """
+from ringcast import DurableActor, Labels
+class Counter(DurableActor[{0}], name="app.Counter", placement=Labels(gpu="yes")):
+    async def set(self, value: {0}):
+        self.state = value
+"""
+
+
+def test_the_check_covers_the_classes_of_other_machines(site: Site) -> None:
+    workers = [site.worker("a", **store_of(site))]
+    site.edit(app=COUNTER.format("int"))
+    site.ringcast("deploy", "app")
+    workers.append(site.worker("b", "--label", "gpu=yes", **store_of(site)))
+    site.environment |= store_of(site)
+    site.python("await node.ref(app.Counter, 1).set(5)")
+    kill_family(workers[1].process)
+    assert "Checked 1 state" in site.ringcast("deploy", "app")
+
+    site.edit(app=COUNTER.format("list[str]"))
+    said = site.ringcast("deploy", "app", code=1)
+    assert "app.Counter" in said
+    assert workers[0].address in said
+    assert len(workers[0].starts) == 2
+    assert "Allowed" in site.ringcast("deploy", "app", "--allow", "app.Counter")
+
+
+def test_new_and_returning_machines_host_only_the_current_release(site: Site) -> None:
+    site.worker("a")
+    site.worker("b")
+    off, asleep = site.worker("off"), site.worker("asleep")
+    site.ringcast("deploy", "app")
+    # These actors start by themselves wherever their class is hosted.
+    site.python("for key in range(40): await node.ref(app.Model, key).stay()")
+    kill_family(off.process)
+    asleep.process.send_signal(signal.SIGSTOP)
+    site.edit(version="VERSION = 2")
+    site.ringcast("deploy", "app")
+
+    (site.folder / "started").unlink()
+    asleep.process.send_signal(signal.SIGCONT)
+    off.start()
+    site.worker("new")
+    until(lambda: site.python(ASK_ALL) == ["a 2", "asleep 2", "b 2", "new 2", "off 2"])
+    assert {line.split()[1] for line in site.lines("started")} == {"2"}
+
+
+def test_a_machine_that_cannot_import_the_release_hosts_nothing(site: Site) -> None:
+    site.worker("a")
+    site.edit(version="import os\nVERSION = 1\nif os.environ.get('MACHINE') == 'b': import missing_package")
+    site.ringcast("deploy", "app")
+    late = site.worker("b")
+    assert site.python(ASK_ALL) == ["a 1"]
+    said = site.ringcast("status", code=1)
+    assert "No module named 'missing_package'" in said
+    assert "The workers run different releases" in said
+
+    (late.home / "missing_package.py").touch()
+    site.ringcast("deploy", "app")
+    assert site.python(ASK_ALL) == ["a 1", "b 1"]
+
+
+@pytest.mark.parametrize("fault", ["raise OSError('the camera is busy')", "os._exit(3)"])
+def test_a_worker_that_does_not_come_back_stops_the_deployment(site: Site, fault: str) -> None:
+    names = {site.worker(name).address: name for name in "abc"}
+    site.ringcast("deploy", "app")
+    first, second, third = (names[address] for address in sorted(names))
+    site.edit(version=AT_REAL_START.format(fault).replace('"b"', repr(second)))
+    said = site.ringcast("deploy", "app", "--wait", "12", code=1)
+    assert said.count("runs the new release") == 1
+    if "camera" in fault:
+        assert "the camera is busy" in said
+        assert said.count("runs the earlier release") == 2
+        assert site.python(ASK_ALL) == sorted([f"{first} 2", f"{second} 1", f"{third} 1"])
+    else:
+        assert "has not come back within 12 s" in said
+        assert said.count("runs the earlier release") == said.count("does not answer") == 1
+        assert site.python(ASK_ALL) == sorted([f"{first} 2", f"{third} 1"])
+
+    site.edit(version="VERSION = 1")
+    site.ringcast("deploy", "app")
+    for worker in site.workers:
+        if not worker.is_on:
+            worker.start()
+    assert site.python(ASK_ALL) == ["a 1", "b 1", "c 1"]
+
+
+def test_a_second_deployment_is_refused_and_a_killed_one_can_be_repeated(site: Site) -> None:
+    workers = [site.worker(name) for name in "abc"]
+    wait = "while 'MACHINE' in os.environ and not os.path.exists(os.environ['SITE'] + '/go'): time.sleep(0.1)"
+    site.edit(version=f"import os, time\nVERSION = 1\n{wait}")
+    with site.begin("deploy", "app") as first:
+        try:
+            assert first.stdout is not None
+            assert "importing it on 3 workers" in first.stdout.readline()
+            assert "is deploying" in site.ringcast("deploy", "app", code=1)
+            (site.folder / "go").touch()
+            next(line for line in first.stdout if "(2 of 3)" in line)
+        finally:
+            first.kill()
+    site.ringcast("deploy", "app")
+    assert site.python(ASK_ALL) == ["a 1", "b 1", "c 1"]
+    assert [len(worker.starts) for worker in workers] == [2, 2, 2]
+
+
+OWN_NODE = """
+import atexit, threading, time
+from ringcast import ChildSpec, Node, Supervisor, props
+from app import VERSION, Model, note
+
+async def stamp(call, proceed):
+    result = await proceed()
+    return f"{result} stamped" if isinstance(result, str) else result
+
+class Tree(Supervisor, name="app.Tree"):
+    def children(self):
+        return [ChildSpec(props(Model), name="child")]
+
+node = Node(middleware=[stamp])
+"""
+
+
+def test_with_workers_a_node_of_the_release_and_a_supervisor(site: Site) -> None:
+    worker = site.worker("a", "--workers", "2", "--node", "main:node", "--supervise", "main:Tree")
+    site.worker("b", "--node", "main:node", "--supervise", "main:Tree")
+    until(lambda: len(worker.starts) == 2)
+    site.edit(main=OWN_NODE)
+    ask = "return await (await node.lookup(app.Model, 'child', parent='/Tree')).version()"
+    for version in (1, 2):
+        site.edit(version=f"VERSION = {version}")
+        site.ringcast("deploy", "main")
+        assert site.python(ask).endswith(f" {version} stamped")
+    assert "a worker has ended" not in worker.log
+
+
+def test_a_thread_of_the_application_does_not_keep_a_worker_from_restarting(site: Site) -> None:
+    site.worker("a")
+    thread = "if 'MACHINE' in os.environ: threading.Thread(target=time.sleep, args=[600]).start()"
+    for version in (1, 2):
+        site.edit(version=f"import os, threading, time\nVERSION = {version}\n{thread}")
+        site.ringcast("deploy", "app")
+    assert site.python(ASK_ALL) == ["a 2"]
+
+
+def test_each_machine_keeps_its_local_modules(site: Site) -> None:
+    site.edit(version="from lab.settings import VERSION", **{"lab/__init__": ""})
+    site.edit(**{"lab/settings": "# ringcast: local\nVERSION = 'password'"})
+    worker = site.worker("a")
+    assert "this machine has no lab/settings.py" in site.ringcast("deploy", "app", code=1)
+
+    (worker.home / "lab").mkdir()
+    (worker.home / "lab/settings.py").write_text("VERSION = 'own'")
+    (worker.home / "version.py").write_text("VERSION = 'an old copy'")
+    site.ringcast("deploy", "app")
+    assert site.python(ASK_ALL) == ["a own"]
+    assert not [path for path in (worker.home / "code").rglob("*.*") if b"password" in path.read_bytes()]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="a worker on Windows has a supervisor, which is tested above")
+def test_a_secret_in_the_environment_survives_the_restart(site: Site) -> None:
+    site.worker("a", RINGCAST_SECRET_FILE="", RINGCAST_SECRET=site.secret.read_text())
+    site.ringcast("deploy", "app")
+    assert site.python(ASK_ALL) == ["a 1"]
