@@ -165,12 +165,30 @@ class DeployRequests:
             digest = await asyncio.to_thread(worker.folder.install, packed)
             order: Answer = {"digest": digest, "cluster": worker.node.cluster}
             if request["check"]:
-                order["check"] = {"allow": request["allow"], "elsewhere": self._classes_elsewhere()}
+                order["check"] = {
+                    "allow": request["allow"],
+                    "elsewhere": self._classes_elsewhere(),
+                    "lender": self._lender(),
+                }
             report = await worker.rehearse(order, request["limit"])
         except (RingcastError, OSError) as error:
             return {"failure": str(error)}
         deployment.imported = digest
         return {"report": report}
+
+    def _lender(self) -> dict[str, str] | None:
+        """Describe the member whose store this node borrows, if any. Raise `ConfigError` if that is away."""
+        borrowed = self._worker.node._parts.store.borrowed
+        if borrowed is None:
+            return None
+        lenders = borrowed.lenders
+        if lenders.is_away:
+            raise ConfigError(lenders.absence)
+        return lenders.current and {
+            "id": lenders.current.id,
+            "address": lenders.current.address,
+            "name": lenders.last_name,
+        }
 
     def _classes_elsewhere(self) -> list[str]:
         """Return the classes of the members that are no workers, such as web servers."""

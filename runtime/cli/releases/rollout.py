@@ -234,10 +234,7 @@ class Rollout:
         self._say(f"{checker}: checking it against the store")
         outcome = await self._outcome(checker, check=True, allow=self._allow, limit=None)
         if "failure" in outcome:
-            raise RolloutStopped(
-                f"{checker} has checked the release against the store:\n{outcome['failure']}\n"
-                "To accept the findings of a class or a step, add --allow NAME."
-            )
+            raise RolloutStopped(f"{checker}: the check against the store has failed:\n{outcome['failure']}")
         self._say(outcome["report"])
 
     async def _import_on(self, worker: SeenWorker) -> str:

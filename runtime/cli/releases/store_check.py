@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError
@@ -15,22 +15,24 @@ from ...check.sources import source_of
 from ...node.default_store import DefaultStore
 from ...run import run_on_new_loop
 from ..check import PATIENCE, check_source, failing_check, print_report
+from .lent_source import LentSource
 
 if TYPE_CHECKING:
     from ...node.node import Node
     from ...stores.transfer import TransferSource
 
 
-def check_store(node: Node, allow: Sequence[str], elsewhere: Sequence[str]) -> str:
+def check_store(node: Node, allow: Sequence[str], elsewhere: Sequence[str], lender: Mapping[str, str] | None) -> str:
     """Return the report of a check without findings, or else raise `ConfigError` with it.
 
     Args:
         node: The release's node, which has not started.
         allow: The names of ``--allow``.
         elsewhere: The classes that other members than the workers host. The release need not have them.
+        lender: The member whose store the worker borrows; see `LentSource`.
     """
     try:
-        source = _own_source(node)
+        source = _own_source(node) if lender is None else LentSource(node._options.trust, lender)
     except ConfigError as error:
         return f"Nothing was checked: {error}"
     if source is None:
@@ -42,7 +44,7 @@ def check_store(node: Node, allow: Sequence[str], elsewhere: Sequence[str]) -> s
     with contextlib.redirect_stdout(io.StringIO()) as printed:
         print_report(report, source.name)
     if report.exit_code:
-        raise ConfigError(printed.getvalue().strip())
+        raise ConfigError(f"{printed.getvalue()}To accept the findings of a class or a step, add --allow NAME.")
     return printed.getvalue().strip()
 
 

@@ -64,9 +64,9 @@ class LabMachine:
         assert done.returncode == code, f"$ {line}\n{done.stdout}\n{done.stderr}"
         return done.stdout if code == 0 else done.stderr
 
-    def boot(self) -> None:
+    def boot(self, program: str | None = None) -> None:
         self.host.plug_in()
-        command = self._command(f"{EXPORT}\n{ON_HUB if self.name == 'hub' else ON_GPU}")
+        command = self._command(f"{EXPORT}\n{program or (ON_HUB if self.name == 'hub' else ON_GPU)}")
         with (self.home / "log").open("ab") as log:
             self.process = subprocess.Popen(command, cwd=self.home, env=self._environment, stdout=log, stderr=log)
 
@@ -74,6 +74,10 @@ class LabMachine:
         self.host.unplug()  # first, so that no connection is closed in an orderly way
         if self.process is not None:
             kill_family(self.process)
+
+    def shut_down(self) -> None:
+        self.lose_power()
+        print(f"---- {self.name}", *self.lines("log"), sep="\n")
 
     def lines(self, name: str) -> list[str]:
         path = self.home / name
@@ -95,9 +99,48 @@ def tell_story(folder: Path, model: str, query: str, variables: Mapping[str, str
         names = ("hub", "desk", "tower", "laptop")
         machines = [LabMachine(name, host, folder, variables) for name, host in zip(names, hosts, strict=True)]
         for machine in machines[:3]:
-            cleanup.callback(lambda one=machine: print(f"---- {one.name}", *one.lines("log"), sep="\n"))
-            cleanup.callback(machine.lose_power)
+            cleanup.callback(machine.shut_down)
         _story(machines, model, query)
+
+
+WEB_SERVER = """
+import library
+from ringcast import Node, run
+
+async def main():
+    async with Node(store="sqlite:///lab.db") as node:
+        await node.ref(library.Index, "all").add("tea", [1.0])
+        print("ringcast serves")
+        await node.serve_forever()
+
+run(main())
+"""
+
+
+def deploy_beside_a_web_server(folder: Path) -> None:
+    """The hub has the store and is no worker, so a worker must check the file of another machine."""
+    with lan(3) as hosts, contextlib.ExitStack() as cleanup:
+        names = ("hub", "desk", "tower")
+        hub, desk, tower = (LabMachine(name, host, folder, {}) for name, host in zip(names, hosts, strict=True))
+        for name, source in {**PROGRAMS, "web.py": WEB_SERVER}.items():
+            (hub.home / name).write_text(source)
+        hub.run("ringcast secret new lab.secret")
+        for machine in (desk, tower):
+            shutil.copy2(hub.home / "lab.secret", machine.home)
+        for machine in (hub, desk, tower):
+            cleanup.callback(machine.shut_down)
+            machine.boot("python web.py" if machine is hub else None)
+        until(lambda: hub.starts and desk.starts and tower.starts)
+
+        deploy = DEPLOY.replace("hub:7400", f"{desk.host.address}:7400")
+        said = hub.run(deploy)
+        assert re.search(r"Checked 1 state.* in the SQLite file of .*hub", said)
+        assert re.search(r"hub .* restart it yourself", said)
+        (hub.home / "library.py").write_text(PROGRAMS["library.py"].replace("str, list[float]", "str, dict[str, str]"))
+        assert "library.Index" in hub.run(deploy, code=1)
+        hub.lose_power()
+        (desk.home / "library.py").touch()
+        assert re.search(r"hub.*SQLite store|SQLite file of .*hub", desk.run(deploy, code=1))
 
 
 def _story(machines: Sequence[LabMachine], model: str, query: str) -> None:

@@ -7,6 +7,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psutil
@@ -155,6 +156,19 @@ def test_the_check_covers_the_classes_of_other_machines(site: Site) -> None:
     assert workers[0].address in said
     assert len(workers[0].starts) == 2
     assert "Allowed" in site.ringcast("deploy", "app", "--allow", "app.Counter")
+
+
+def test_calls_wait_for_the_only_host_of_their_class(site: Site) -> None:
+    site.worker("a")
+    site.worker("b", "--label", "gpu=yes")
+    site.edit(app=APP.replace('name="app.Model"', 'name="app.Model", placement=Labels(gpu="yes")'))
+    site.ringcast("deploy", "app")
+    with ThreadPoolExecutor() as pool:
+        calling = pool.submit(site.python, "while await node.ref(app.Model, 0).version() != 'b 2': pass")
+        until(lambda: site.lines("started") or calling.done())
+        site.edit(version="VERSION = 2")
+        site.ringcast("deploy", "app")
+        calling.result()
 
 
 def test_new_and_returning_machines_host_only_the_current_release(site: Site) -> None:

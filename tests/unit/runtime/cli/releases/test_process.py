@@ -83,7 +83,7 @@ OWN_NODE = "from ringcast import Node, NodeConfig\nnode = Node({})"
 def test_a_rehearsal_does_what_a_start_would(folder: CodeFolder, source: str, options: list[str], said: str) -> None:
     cluster = os.environ.get("RINGCAST_CLUSTER", "default")
     order = {"digest": install(folder, source), "cluster": cluster, "result": "result"}
-    up("--rehearse", *options, order=order | {"check": {"allow": [], "elsewhere": []}})
+    up("--rehearse", *options, order=order | {"check": {"allow": [], "elsewhere": [], "lender": None}})
     assert said in Path("result").read_text()
 
 
