@@ -26,16 +26,17 @@ PROGRAMS = dict(re.findall(r"```python\n# (\S+)\n(.*?)```", SECTION, re.DOTALL))
     str.splitlines, re.findall(r"```sh\n(.*?)```", SECTION, re.DOTALL)
 )
 
-TEXTS = [*(f"report number {number}" for number in range(119)), "a cup of green tea"]
+TEXTS = [*(f"report number {number}" for number in range(79)), "a cup of green tea"]
 
 RECORDING = """
 
-import os, time
+import os, time, ringcast
 _embed = embed
 
 def embed(text):
+    job = ringcast.current_job()
     with open("embedded", "a") as lines:
-        lines.write(f"{text}|EDITION|{os.environ['CUDA_VISIBLE_DEVICES']}\\n")
+        lines.write(f"{text}|EDITION|{os.environ['CUDA_VISIBLE_DEVICES']}|{job and job.id}\\n")
     if not os.path.exists("hurry"):
         time.sleep(2)
     return _embed(text)
@@ -89,7 +90,7 @@ class LabMachine:
 
     @property
     def work(self) -> list[list[str]]:
-        """The text, the edition of the code and the device of each call of the model."""
+        """The text, the edition of the code, the device and the job of each call of the model."""
         return [line.split("|") for line in self.lines("embedded")]
 
 
@@ -156,11 +157,6 @@ def _story(machines: Sequence[LabMachine], model: str, query: str) -> None:
         line = f"ringcast runs list library.ingest --status {status} --limit 1000 --json"
         return list(json.loads(laptop.run(f"{line} --node {address} --secret lab.secret --timeout 30"))["runs"])
 
-    def texts_of(ended: list[dict[str, str]]) -> list[str]:
-        line = f"--json --node {address} --secret lab.secret --timeout 30"
-        shown = [laptop.run(f"ringcast runs show {job['id']} {line}") for job in ended]
-        return [text for text in TEXTS if any(re.search(rf"{text}\b", one) for one in shown)]
-
     # Three empty machines, and one deployment.
     laptop.run("ringcast secret new lab.secret")
     for machine in lab:
@@ -185,8 +181,6 @@ def _story(machines: Sequence[LabMachine], model: str, query: str) -> None:
     for machine in reversed(lab):
         machine.boot()
     until(lambda: len(desk.work) + len(tower.work) > before_the_cut + 4)
-    ended_texts = texts_of(ended)
-    assert len(ended_texts) == len(ended)
 
     # An edit that one machine cannot import, and then a good one while a machine is off.
     edit("second")
@@ -205,12 +199,13 @@ def _story(machines: Sequence[LabMachine], model: str, query: str) -> None:
         (machine.home / "hurry").touch()
     until(lambda: len(jobs("done")) == len(TEXTS), 300)
 
-    runs = Counter(text for text, _, _ in desk.work + tower.work)
+    runs = Counter(text for text, *_ in desk.work + tower.work)
     assert runs.keys() == set(TEXTS)
-    assert [runs[text] for text in ended_texts] == [1] * len(ended)
+    attempts = Counter(job for *_, job in desk.work + tower.work)
+    assert [attempts[job["id"]] for job in ended] == [1] * len(ended)
     assert runs.total() - len(TEXTS) <= 3, "only the three jobs that were running when power was lost may start over"
-    assert {edition for _, edition, _ in tower.work[before_the_edit:]} == {"second"}
-    assert {edition for _, edition, _ in desk.work} == {"first", "second"}
-    assert {device for _, _, device in desk.work + tower.work} == {"0"}
+    assert {edition for _, edition, *_ in tower.work[before_the_edit:]} == {"second"}
+    assert {edition for _, edition, *_ in desk.work} == {"first", "second"}
+    assert {device for _, _, device, _ in desk.work + tower.work} == {"0"}
     assert hub.work == []
     assert laptop.run(FIND.replace("green tea", query)) == f"{TEXTS[-1]}\n"

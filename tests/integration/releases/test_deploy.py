@@ -158,17 +158,32 @@ def test_the_check_covers_the_classes_of_other_machines(site: Site) -> None:
     assert "Allowed" in site.ringcast("deploy", "app", "--allow", "app.Counter")
 
 
+CALLER = """
+async def call_during_restart(node):
+    import asyncio
+    note("joined")
+    while any("app.Model" in member.hosts for member in node.members):
+        await asyncio.sleep(0.05)
+    call = asyncio.ensure_future(node.ref(Model, 0).version())
+    await asyncio.sleep(0.5)
+    note("go")
+    return await call
+"""
+
+
 def test_calls_wait_for_the_only_host_of_their_class(site: Site) -> None:
     site.worker("a")
-    site.worker("b", "--label", "gpu=yes")
-    site.edit(app=APP.replace('name="app.Model"', 'name="app.Model", placement=Labels(gpu="yes")'))
+    gpu = site.worker("b", "--label", "gpu=yes")
+    site.edit(app=APP.replace('name="app.Model"', 'name="app.Model", placement=Labels(gpu="yes")') + CALLER)
     site.ringcast("deploy", "app")
+    wait = "while not os.path.exists(os.environ['SITE'] + '/go'): __import__('time').sleep(0.1)"
+    site.edit(version=AT_REAL_START.format(wait))
     with ThreadPoolExecutor() as pool:
-        calling = pool.submit(site.python, "while await node.ref(app.Model, 0).version() != 'b 2': pass")
-        until(lambda: site.lines("started") or calling.done())
-        site.edit(version="VERSION = 2")
+        calling = pool.submit(site.python, "return await app.call_during_restart(node)")
+        until(lambda: site.lines("joined") or calling.done())
         site.ringcast("deploy", "app")
-        calling.result()
+        assert calling.result() == "b 2"
+    assert len(gpu.starts) == 3
 
 
 def test_new_and_returning_machines_host_only_the_current_release(site: Site) -> None:
