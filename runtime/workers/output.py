@@ -160,7 +160,7 @@ class FallbackHandler(ForwardingHandler):
 
     def send_notes(self) -> None:
         """From now on, tell the node what the worker's other handlers take, and what they print of it."""
-        emit = logging.StreamHandler.emit
+        emit: Callable[[Any, logging.LogRecord], None] = vars(logging.StreamHandler)["emit"]
 
         @functools.wraps(emit)
         def announce_and_emit(handler: Any, record: logging.LogRecord) -> None:
