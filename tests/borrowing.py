@@ -25,12 +25,15 @@ def borrowing_on_loopback() -> AbstractContextManager[object]:
 def simulated_lending() -> Generator[None]:
     """Let a simulated node lend the store in memory that it was given. SQLite's thread cannot run in virtual time."""
 
+    def is_in_memory(store: object) -> bool:
+        return isinstance(store, MemoryStore)
+
     async def has_json(store: MemoryStore, prefix: str) -> bool:
         return False
 
     with (
         borrowing_on_loopback(),
-        mock.patch("ringcast.runtime.node.options.can_lend", lambda store: isinstance(store, MemoryStore)),
+        mock.patch("ringcast.runtime.node.options.can_lend", is_in_memory),
         mock.patch.object(MemoryStore, "has_json", has_json, create=True),
     ):
         yield
