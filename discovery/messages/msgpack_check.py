@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 
 import msgpack
 
-__all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "check_msgpack", "is_too_deep"]
+__all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "check_msgpack", "is_too_deep", "most_levels"]
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
@@ -82,6 +82,15 @@ def check_msgpack(data: bytes | memoryview, depth: int = LEVELS) -> int:
             f"the received or stored data holds lists and dicts more than {depth} levels deep; use a flatter value"
         )
     return values
+
+
+_NO_CONTAINERS: Final = bytes(first for first in range(256) if not (0x80 <= first <= 0x9F or 0xDC <= first <= 0xDF))
+"""The bytes with which no list or dict begins."""
+
+
+def most_levels(data: bytes) -> int:
+    """Return an upper bound on the depth of any data. For a short record, this is much quicker than the checks."""
+    return len(data.translate(None, _NO_CONTAINERS))
 
 
 def is_too_deep(data: bytes | memoryview, depth: int) -> bool:

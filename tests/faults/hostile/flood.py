@@ -33,7 +33,8 @@ SECONDS = 4.0
 OTHER_WORK = 0.1
 LONGEST_ASK = 2.0
 """Seconds that an honest ask may take. After a stall of that length, the owner would also lose its lease."""
-SIZES = {"the largest calls": 14_000, "calls of 300 records": 300}
+SIZES = {"calls of 300 records": 300, "the largest calls": 14_000}
+"""The largest come last, because the owner still reads some of a flood's calls after its end."""
 CALLERS = 64
 """The flood's concurrent asks on each connection."""
 WAYS = {"at the owner": ("owner",), "through a member": ("relay",), "at both": ("owner", "relay")}
