@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from ringcast import DurableActor, Node, handler, props
+from ringcast import DurableActor, Node, Unreachable, handler, props
 from ringcast.runtime.stores import Claim, Claimed, MemoryStore, Write, Written
 from ringcast.testing import Cluster, cluster, simulated
 from tests.borrowing import simulated_lending
@@ -80,8 +80,16 @@ async def change_on_the_smaller_side(c: Cluster) -> None:
 
 
 async def read_as_soon_as_they_meet(node: Node) -> list[list[int]]:
+    async def first_answer(key: int) -> list[int]:
+        ref = node.ref(Stock, key)
+        while True:
+            try:
+                return await (ref.read() if key % 2 else ref.read_in_turn())
+            except Unreachable:  # The node that rejoins may have no lease yet.
+                await asyncio.sleep(0.01)
+
     await node.wait_for_members(3, 60)
-    return await read_all(node)
+    return await asyncio.gather(*map(first_answer, KEYS))
 
 
 @pytest.mark.parametrize("kind", ["shared", "borrowed", "plain"])
