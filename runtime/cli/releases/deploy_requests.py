@@ -184,11 +184,9 @@ class DeployRequests:
         lenders = borrowed.lenders
         if lenders.is_away:
             raise ConfigError(lenders.absence)
-        return lenders.current and {
-            "id": lenders.current.id,
-            "address": lenders.current.address,
-            "name": lenders.last_name,
-        }
+        if lenders.current is None:
+            return None
+        return {"id": lenders.current.id, "address": lenders.current.address, "name": lenders.last_name}
 
     def _classes_elsewhere(self) -> list[str]:
         """Return the classes of the members that are no workers, such as web servers."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncGenerator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgpack
 
@@ -34,7 +34,7 @@ class LentSource:
     async def read(self) -> AsyncGenerator[Batch]:
         """See `TransferSource`."""
         token = os.urandom(16).hex()
-        batches: Any = msgpack.Unpacker(use_list=False, max_buffer_size=0)  # pyright: ignore[reportUnknownMemberType]
+        batches = cast("Any", msgpack).Unpacker(use_list=False, max_buffer_size=0)
         page = await self._page(token, is_first=True)
         while page:
             batches.feed(page)
