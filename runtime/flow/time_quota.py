@@ -45,11 +45,14 @@ class TimeQuota:
 
     Attributes:
         used: The seconds charged so far. Who times a step subtracts what was charged within it.
+        queue: Is held by the one task that awaits `allowed`. New requests then alternate with those that are waiting to
+            be decoded, instead of all passing them.
     """
 
     def __init__(self, share: float) -> None:
         """Create an unused quota for the fraction `share` of the time."""
         self.used = 0.0
+        self.queue = asyncio.Lock()
         self._share = share
         self._ordinary_share = max(share, ORDINARY_SHARE)
         self._paid_until = float("-inf")

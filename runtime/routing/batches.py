@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from itertools import islice
 from typing import Any, Generic, TypeVar, cast
+
+from ringcast.interpreter.memory import referents
 
 from ..activation.turns.streams import WINDOW
 from .streams import StreamReader
@@ -12,6 +15,15 @@ T = TypeVar("T")
 
 BATCH_ITEMS = WINDOW // 2
 """The most items of one trip. With half a window, the handler is given room as often as by any other reader."""
+
+BATCH_BYTES = 256 << 10
+"""A trip takes no further item once it has about this much. Large items would gain nothing, and fill the memory."""
+
+_PARTS_SEEN = 64
+"""How many parts of an item are looked at to guess its size."""
+
+_ENTRY_BYTES = 64
+_NUMBERS = frozenset({type(None), bool, int, float})
 
 
 class BatchReader(Generic[T]):
@@ -28,10 +40,14 @@ class BatchReader(Generic[T]):
         if self._error is not None:
             raise self._take_error()
         taken: list[T] = []
+        size = 0
         try:
             async for item in self._items:
                 taken.append(item)
                 if len(taken) == BATCH_ITEMS or not self._is_next_ready():
+                    break
+                size += _guess_bytes(item)
+                if size >= BATCH_BYTES:
                     break
         except Exception as error:
             if not taken:
@@ -53,3 +69,21 @@ class BatchReader(Generic[T]):
         self._error = None
         assert error is not None
         return error
+
+
+def _guess_bytes(item: object) -> int:
+    """Guess the size of an item from its outermost parts."""
+    size = 0
+    parts: list[Any] = [item]
+    for part in islice(parts, _PARTS_SEEN):
+        kind: Any = type(part)  # pyright: ignore[reportUnknownVariableType]
+        if kind is str or kind is bytes or kind is bytearray:
+            size += len(part)
+        elif kind is list or kind is tuple or kind is dict or kind is set:
+            size += len(part) * _ENTRY_BYTES
+            parts += islice(part.values() if kind is dict else part, _PARTS_SEEN // 4)
+        elif kind is memoryview or kind.__name__ == "ndarray":
+            size += part.nbytes
+        elif kind not in _NUMBERS and not issubclass(kind, type):  # a record's referents are its fields and its class
+            parts += referents(part)
+    return size

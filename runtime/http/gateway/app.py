@@ -30,7 +30,7 @@ from .invocation import Backend, Invocation
 from .openapi import describe
 from .problems import INTERNAL, Errors, Problem, check_errors, problem_of, problem_of_status
 from .server_stop import watch_server
-from .uploads import Upload, UploadPlaces
+from .uploads import Upload, Uploads
 
 T = TypeVar("T")
 
@@ -62,7 +62,7 @@ class GatewayApp:
         self.access = access
         self.errors = errors
         self.max_body = max_body
-        self.upload_places = UploadPlaces()
+        self.uploads = Uploads()
         self.document = describe(list(endpoints.values()), errors, security)
         self.is_closing = False
 
@@ -92,7 +92,7 @@ class _Exchange:
         self._receive = receive
         self._send = send
         self._headers = _headers_of(scope)
-        self._upload = Upload(receive, app.max_body, app.upload_places)
+        self._upload = Upload(receive, app.max_body, app.uploads)
         self._request = Request(scope, self._upload.receive)
         self._is_server_stopping = watch_server(receive)
         self._user: str | None = None
@@ -104,14 +104,18 @@ class _Exchange:
         except ClientDisconnect:
             return
         except Exception as error:
-            problem = self._explain(error)
-            is_signing_in = self._user is None and self._is_browser_at_docs()
-            response = sign_in_page(self._app.document, problem) if is_signing_in else problem.response()
+            response = self._response_to(error)
         finally:
             self._upload.end()
         if response is not None:
             self._app.backend.count(response.status_code)
             await response(self._scope, self._receive, self._send)
+
+    def _response_to(self, error: Exception) -> Response:
+        """Explain an error. In a variable of `serve`, the problem would keep the body until a garbage collection."""
+        problem = self._explain(error)
+        is_signing_in = self._user is None and self._is_browser_at_docs()
+        return sign_in_page(self._app.document, problem) if is_signing_in else problem.response()
 
     def _is_browser_at_docs(self) -> bool:
         is_docs = self._scope["method"] == "GET" and own_path(self._scope).removeprefix("/") in _DOCS
@@ -120,10 +124,9 @@ class _Exchange:
     async def _respond(self) -> Response | None:
         """Return the response, or None after sending a stream."""
         app = self._app
-        request = self._request
-        who, user = await app.access.identify(request, self._headers)
+        who, user = await app.access.identify(self._request, self._headers)
         self._user = self._upload.user = user
-        app.access.admitted(request, user)
+        app.access.admitted(self._request, user)
         root = self._scope.get("root_path", "").rstrip("/")
         path = own_path(self._scope).removeprefix("/")
         if path == "openapi.json" or path in _DOCS:
@@ -202,8 +205,11 @@ class _Exchange:
         """Read the request, and validate it within the user's share of the event loop's time."""
         backend = self._app.backend
         body = as_utf8(await self._body(endpoint))
+        self._request = Request(self._scope)  # the former one would keep the body for as long as the call takes
         quota = backend.quota_of(user)
-        await quota.allowed()
+        async with quota.queue:
+            await quota.allowed()
+            await self._upload.wait_for_validation()
         self._upload.end()
         return quota.charge(Invocation, endpoint, key, body, user, self._headers, backend.max_values())
 
@@ -224,6 +230,7 @@ class _Exchange:
             return call.result()
         finally:
             call.cancel()  # of one that has ended, this silences the unused exception
+            del call  # its exception refers to this frame, and the cycle would keep the arguments
 
     async def _recheck(self, who: Any, actor: ActorName) -> None:
         """Raise if an open stream must end."""

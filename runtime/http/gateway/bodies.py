@@ -14,6 +14,12 @@ from .problems import Problem
 IGNORED_VALUES = 100_000
 """How many values a body may have beyond the limit, because a model may ignore fields."""
 
+_COPIES = 3
+"""A call's text is held packed and decoded, and once more while it is sent."""
+
+_VALUE_BYTES = 64
+"""The memory of a typical decoded value, apart from its text."""
+
 _STRING = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 
 
@@ -39,6 +45,12 @@ def check_values(body: bytes, max_values: int) -> None:
     # Each string is a value, so those beyond the limit need not be looked at.
     if _has_too_many(_STRING.sub(b"", body, max_values + IGNORED_VALUES), max_values):
         raise Problem(413, str(too_many_values(max_values)))
+
+
+def memory_of(body: bytes, max_values: int) -> int:
+    """Estimate the bytes of memory that the arguments in a body occupy while their call is in progress."""
+    values = sum(body.count(mark) for mark in b"}],:")
+    return _COPIES * len(body) + _VALUE_BYTES * min(values, max_values)
 
 
 def _has_too_many(text: bytes, max_values: int) -> bool:

@@ -10,16 +10,21 @@ from functools import partial
 from typing import Any
 
 from ringcast._timing.cancellation import shielded
+from ringcast.errors import NOT_SENT, MailboxFull
 
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.verbs import tell, using
 from ...clients.client import Client
+from ...config import NodeConfig
 from ...flow.time_quota import ORDINARY_SHARE, TimeQuota, TimeQuotas
 from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from ...routing.streams import StreamReader
 from .disconnects import abandon_once_sent, replace_by_tell
 from .invocation import Invocation
+
+IN_FLIGHT_BYTES = NodeConfig().in_flight_bytes
+"""The limit on the arguments of the calls in progress. A client lets any number of them wait until they can be sent."""
 
 
 class ClientBackend:
@@ -29,6 +34,7 @@ class ClientBackend:
         """Use a client that the application starts and closes."""
         self._client = client
         self._quotas = TimeQuotas(ORDINARY_SHARE)
+        self._bytes = 0
         self.responses = Counter[int]()
 
     def name(self) -> str:
@@ -53,6 +59,15 @@ class ClientBackend:
 
     async def call(self, invocation: Invocation) -> Any:
         """See `Backend.call`."""
+        if self._bytes >= IN_FLIGHT_BYTES:
+            raise MailboxFull("the HTTP gateway has too many calls in progress: retry later", certainty=NOT_SENT)
+        self._bytes += invocation.memory
+        try:
+            return await self._call(invocation)
+        finally:
+            self._bytes -= invocation.memory
+
+    async def _call(self, invocation: Invocation) -> Any:
         if invocation.asks_workflow:
             return await self._ask_workflow(invocation)
         method = self._method(invocation)

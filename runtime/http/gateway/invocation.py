@@ -15,6 +15,7 @@ from ...flow.time_quota import TimeQuota
 from ...links.calls import OutstandingCall
 from ...routing.router import Router
 from ...routing.streams import StreamReader
+from .bodies import memory_of
 from .endpoints import Endpoint
 from .problems import Problem
 
@@ -31,6 +32,8 @@ class Invocation:
         self.key = key
         self.user = user
         self.args, self.kwargs = ((), {}) if body is None else endpoint.arguments_from(body, max_values)
+        self.memory = 0 if body is None else memory_of(body, max_values)
+        """The estimated bytes of the arguments. They count towards the gateway's limit until the call ends."""
         # Baggage is left out: a stranger could use it to put values into every span and log of the trace.
         self.trace = f"{headers.get('traceparent', '').partition(' ')[0]}  {headers.get('tracestate', '')}".rstrip()
         self.is_told = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -39,6 +40,10 @@ def nested(levels: int) -> Any:
     return [nested(levels - 1)] if levels else 0
 
 
+def colliding(keys: int) -> dict[int, int]:
+    return {number * sys.hash_info.modulus: 0 for number in range(keys)}
+
+
 @asynccontextmanager
 async def sender(out: Outside, interface: str) -> AsyncIterator[Send]:
     async with out.client() as client:
@@ -72,6 +77,8 @@ async def test_each_interface_has_the_same_limits_and_names_their_options(tmp_pa
         ("client_max_values", "anything", [0] * 2990, [0] * 3000),
         ("client_max_values", "lines", [Line("tea")] * 170, [Line("tea")] * 190),
         ("client_decoded_bytes", "anything", "x" * 250_000, "x" * 270_000),
+        ("client_max_values", "anything", 1 << 8000, 1 << 14_200),
+        ("client_max_hashed", "by_number", colliding(32), colliding(33)),
         ("client_max_depth", "anything", nested(62), nested(63)),
         ("client_max_hashed", "by_number", dict.fromkeys(range(512), 0), dict.fromkeys(range(513), 0)),
     ]

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
 from ringcast import Actor
-from ringcast.runtime.routing.batches import BATCH_ITEMS, BatchReader
+from ringcast.runtime.routing.batches import BATCH_BYTES, BATCH_ITEMS, BatchReader
 from tests.unit.runtime.outside import outside
 
 
@@ -44,6 +45,30 @@ async def test_a_query_is_read_ahead_and_its_error_comes_after_its_items() -> No
     with pytest.raises(KeyError):
         await reader.next()
     assert await reader.next() == []
+
+
+@dataclass
+class Picture:
+    pixels: object
+
+
+LARGE = bytes(BATCH_BYTES)
+
+
+@pytest.mark.parametrize(
+    "large",
+    [LARGE, LARGE.decode(), memoryview(LARGE), Picture(LARGE), {"pictures": [(1, Picture(LARGE))]}, [0] * 10_000],
+    ids=lambda value: type(value).__name__,
+)
+async def test_a_large_item_ends_its_trip(large: object) -> None:
+    small = Picture({"id": 1, "tags": ["a", None]})
+
+    async def items() -> AsyncIterator[object]:
+        for item in (small, small, large, large, small):
+            yield item
+
+    reader = BatchReader(items(), is_query=True)
+    assert [len(await reader.next()) for _ in range(4)] == [3, 1, 1, 0]
 
 
 async def test_any_other_iterator_is_not_read_ahead() -> None:
