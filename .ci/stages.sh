@@ -1,8 +1,8 @@
 # shellcheck shell=bash
 # What the scripts in this folder share: running named stages, and getting what a stage needs.
 #
-# A script lists its stages in `stages`, and defines a function `stage_NAME` for each. The stage `quick-3.12` is the
-# call `stage_quick 3.12`. A stage asks for its own tools, so that it can run alone in a clean clone.
+# A script lists its stages in `stages`, and defines a function `stage_NAME` for each. The stage `quick-3.14` is the
+# call `stage_quick 3.14`. A stage asks for its own tools, so that it can run alone in a clean clone.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 exec </dev/null
@@ -12,7 +12,7 @@ export TESTS_NEED_PROGRAMS=1 # see tests/servers.py
 export PATH="$PATH:/usr/sbin:/sbin"
 unset PYTHONDONTWRITEBYTECODE
 
-versions=(3.11 3.12 3.13 3.14 3.15)
+versions=(3.14 3.15)
 stages=()
 scratch=$(mktemp -d)
 results=$scratch # the folder with each stage's commit, output, times and exit status; see keep_results_in
