@@ -35,7 +35,7 @@ def install(extra: str) -> None:
 
 def main(target: str = "", *arguments: str) -> None:
     """Run a target."""
-    if sys.version_info < (3, 14):  # the Python that was asked for may be any
+    if sys.version_info < (3, 14):  # noqa: UP036 - the Python that was asked for may be any
         sys.exit(f"ringcast needs Python 3.14 or later, and this is {sys.version.split()[0]}.")
     if target == "demo":
         install("http")

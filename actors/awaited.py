@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import functools
 import inspect
-import sys
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar, cast
-
-from ringcast.interpreter.event_loop import mark_for_asyncio
+from typing import Any, cast
 
 from .turn import current_turn
 
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, Any]])
 
-
-def awaited(method: F) -> F:
+def awaited[F: Callable[..., Coroutine[Any, Any, Any]]](method: F) -> F:
     """Have a transaction fail if it calls `method` and ends without having awaited that call."""
 
     @functools.wraps(method)
@@ -26,8 +21,5 @@ def awaited(method: F) -> F:
             transaction.require_await(running)
         return running
 
-    if sys.version_info >= (3, 12):  # mocks with a spec look for this mark
-        inspect.markcoroutinefunction(call)
-    else:
-        mark_for_asyncio(call)
+    inspect.markcoroutinefunction(call)  # mocks with a spec look for this mark
     return cast(F, call)

@@ -11,17 +11,14 @@ import contextvars
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ringcast.errors import NOT_SENT, ConfigError, MailboxFull
 
 from .turn import holding_back, refuse_between_steps
 
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-def batched(
+def batched[T, R](
     call: Callable[[list[T]], Awaitable[Iterable[R]]], size: int = 32, concurrency: int = 4, *, max_waiting: int = 4096
 ) -> Callable[[T], Coroutine[Any, Any, R]]:
     """Return an async function of one item, whose concurrent calls are combined into calls of `call`.
@@ -66,7 +63,7 @@ def batched(
     return call_with_item
 
 
-class _Batcher(Generic[T, R]):
+class _Batcher[T, R]:
     """The waiting items and running batches of one function on one event loop."""
 
     def __init__(

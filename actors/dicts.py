@@ -4,20 +4,15 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, TypedDict, Unpack, cast, overload
 
 from .shared import SharedAccess, checked_name
 
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-K = TypeVar("K")
-V = TypeVar("V")
-R = TypeVar("R")
-P = ParamSpec("P")
 
-
-class Dict(ABC, Generic[K, V]):
+class Dict[K, V](ABC):
     """A distributed key-value store, in which each change to a key is atomic. Get one from `Node.dict`.
 
     Keys have the same types as in `Node.ref`. Values are copied on every read and write. Methods raise the same errors
@@ -30,7 +25,7 @@ class Dict(ABC, Generic[K, V]):
     @overload
     async def get(self, key: K) -> V | None: ...
     @overload
-    async def get(self, key: K, default: R) -> V | R: ...
+    async def get[R](self, key: K, default: R) -> V | R: ...
     @abstractmethod
     async def get(self, key: K, default: Any = None) -> Any:
         """Return the value of `key`, or `default`."""
@@ -42,7 +37,7 @@ class Dict(ABC, Generic[K, V]):
     @overload
     async def pop(self, key: K) -> V | None: ...
     @overload
-    async def pop(self, key: K, default: R) -> V | R: ...
+    async def pop[R](self, key: K, default: R) -> V | R: ...
     @abstractmethod
     async def pop(self, key: K, default: Any = None) -> Any:
         """Remove `key` and return its value, or `default` if it is missing.
@@ -77,7 +72,9 @@ class Dict(ABC, Generic[K, V]):
         """Store many values in batched writes. If the call fails, some of them may have been stored."""
 
     @abstractmethod
-    async def update(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def update[**P, R](
+        self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
         """Run ``fn(value, *args, **kwargs)`` atomically on the node that holds the value, and return its result.
 
         `fn` either modifies the value in place or returns a new value of the dict's type; use `mutate` or `transform`
@@ -89,16 +86,20 @@ class Dict(ABC, Generic[K, V]):
             TypeError: If the result could be meant either way, as that of ``value.get("guests", {})``.
         """
 
-    async def mutate(self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def mutate[**P, R](
+        self, key: K, fn: Callable[Concatenate[V, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R:
         """Like `update`, but only what `fn` changes in place is stored, whatever it returns."""
         raise NotImplementedError
 
-    async def transform(self, key: K, fn: Callable[Concatenate[V, P], V], /, *args: P.args, **kwargs: P.kwargs) -> V:
+    async def transform[**P](
+        self, key: K, fn: Callable[Concatenate[V, P], V], /, *args: P.args, **kwargs: P.kwargs
+    ) -> V:
         """Like `update`, but the result of `fn` is always the new value. Raise `TypeError` if it has another type."""
         raise NotImplementedError
 
     @abstractmethod
-    async def reduce(self, fn: Callable[[V], R], combine: Callable[[list[Any]], Any], *, workers: bool = False) -> R:
+    async def reduce[R](self, fn: Callable[[V], R], combine: Callable[[list[Any]], Any], *, workers: bool = False) -> R:
         """Map each value with `fn` and combine the results, first within each shard on its node, and then locally.
 
         Args:
@@ -117,11 +118,11 @@ class Dict(ABC, Generic[K, V]):
         """Like `items`, but yield only the values for which `fn` returns true. Other values are not transferred."""
 
 
-class Cache(Dict[K, V]):
+class Cache[K, V](Dict[K, V]):
     """A `Dict` in memory, whose values expire or are evicted. Get one from `Node.cache`."""
 
     @abstractmethod
-    async def get_or(self, key: K, make: Callable[P, Awaitable[V] | V], /, *args: P.args, **kwargs: P.kwargs) -> V:
+    async def get_or[**P](self, key: K, make: Callable[P, Awaitable[V] | V], /, *args: P.args, **kwargs: P.kwargs) -> V:
         """Return the value of `key`. If it is missing, one caller in the cluster runs `make` while the others wait.
 
         If the key is set, popped or cleared while `make` runs, the result is returned to the callers that were already
@@ -149,9 +150,9 @@ class DictAccess(SharedAccess):
     __slots__ = ()
 
     @overload
-    def dict(self, name: str, of: type[V], **options: Unpack[SchemaOptions]) -> Dict[Any, V]: ...
+    def dict[V](self, name: str, of: type[V], **options: Unpack[SchemaOptions]) -> Dict[Any, V]: ...
     @overload
-    def dict(self, name: str, of: TypeForm[V], **options: Unpack[SchemaOptions]) -> Dict[Any, V]: ...
+    def dict[V](self, name: str, of: TypeForm[V], **options: Unpack[SchemaOptions]) -> Dict[Any, V]: ...
     @overload
     def dict(self, name: str, of: object = ..., **options: Unpack[SchemaOptions]) -> Dict[Any, Any]: ...
     def dict(self, name: str, of: object = object, **options: Unpack[SchemaOptions]) -> Dict[Any, Any]:
@@ -172,9 +173,9 @@ class DictAccess(SharedAccess):
         return cast("Dict[Any, Any]", self._open("dict", checked_name("dict", name), of, **options))
 
     @overload
-    def cache(self, name: str, of: type[V], **options: Unpack[CacheOptions]) -> Cache[Any, V]: ...
+    def cache[V](self, name: str, of: type[V], **options: Unpack[CacheOptions]) -> Cache[Any, V]: ...
     @overload
-    def cache(self, name: str, of: TypeForm[V], **options: Unpack[CacheOptions]) -> Cache[Any, V]: ...
+    def cache[V](self, name: str, of: TypeForm[V], **options: Unpack[CacheOptions]) -> Cache[Any, V]: ...
     @overload
     def cache(self, name: str, of: object = ..., **options: Unpack[CacheOptions]) -> Cache[Any, Any]: ...
     def cache(self, name: str, of: object = object, **options: Unpack[CacheOptions]) -> Cache[Any, Any]:

@@ -17,14 +17,12 @@ from .methods import Method, method_of
 from .signatures import signature
 from .stored import declared_in
 
-S = TypeVar("S")
-_STATE: Any = S
 _PLAIN = ("initial_state", "migrate")
 _SPAN_MAX = 1000 * 365.25 * 86400
 _VIEW_BYTES_MAX = 63  # PostgreSQL would cut a longer name
 
 
-class DurableActor(Actor, Generic[S]):
+class DurableActor[S](Actor):
     """Base class of actors whose state is stored, and so survives restarts and moves.
 
     Subclass it with the type of the state: ``class Account(DurableActor[Balance], name="bank.Account")``. The state is
@@ -58,7 +56,7 @@ class DurableActor(Actor, Generic[S]):
     __sql_view__: ClassVar[str | None] = None
     __indexes__: ClassVar[tuple[DeclaredIndex[Any], ...]] = ()
     __state_type__: ClassVar[Any] = None
-    __state_parameter__: ClassVar[Any] = _STATE
+    __state_parameter__: ClassVar[Any] = S  # type: ignore[misc]  # the type variable itself
 
     def __init_subclass__(
         cls,
@@ -158,7 +156,7 @@ def _check(cls: type[DurableActor[Any]]) -> None:
                 _check_handler(f"{name}.{attribute}", method)
     declared_in(cls)
     kind = cls.__state_type__
-    if kind is None and cls.__state_parameter__ is _STATE and Generic not in cls.__bases__:
+    if kind is None and cls.__state_parameter__ is DurableActor.__state_parameter__ and Generic not in cls.__bases__:
         raise TypeError(f"class {name}: say what its state is, such as DurableActor[Balance]")
     if isinstance(kind, str) or type(kind).__name__ == "ForwardRef":
         raise TypeError(
@@ -196,7 +194,7 @@ def _needs_no_arguments(kind: Any) -> bool:
         return False
     try:
         parameters = signature(kind).parameters.values()
-    except (TypeError, ValueError):  # many built-in types have no signature, and need no arguments
+    except TypeError, ValueError:  # many built-in types have no signature, and need no arguments
         return True
     return all(
         parameter.default is not parameter.empty or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)

@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, Protocol, cast, overload
 
 from .turn import refuse_between_steps
 
@@ -15,16 +15,12 @@ if TYPE_CHECKING:
     from .actor import ActorType
     from .durable import DurableActor
 
-S = TypeVar("S")
-V = TypeVar("V")
-S_co = TypeVar("S_co", covariant=True)
 
-
-class Stateful(Protocol[S_co]):
+class Stateful[S](Protocol):
     """The ref of a durable actor. Unlike `DurableActor`, it lets a type checker widen the type of the state."""
 
     @property
-    def state(self) -> S_co: ...
+    def state(self) -> S: ...
 
 
 NAME_BYTES_MAX = 60
@@ -34,7 +30,7 @@ VALUES_MAX = 256
 
 
 @dataclass(frozen=True, slots=True)
-class Found(Generic[S, V]):
+class Found[S, V]:
     """One result of `Node.find`.
 
     Attributes:
@@ -51,7 +47,7 @@ class Found(Generic[S, V]):
 
 
 @dataclass(frozen=True, slots=True)
-class Index(Generic[S, V]):
+class Index[S, V]:
     """An index of one class, such as ``Device.by_customer``; see `index`."""
 
     cls: type[DurableActor[S]]
@@ -65,7 +61,7 @@ class Index(Generic[S, V]):
         return f"{self.cls.__qualname__}.{self.name}"
 
 
-class DeclaredIndex(Generic[V]):
+class DeclaredIndex[V]:
     """The result of `index`. Reading it as a class attribute returns that class's `Index`."""
 
     def __init__(
@@ -95,19 +91,19 @@ class DeclaredIndex(Generic[V]):
             raise TypeError(f"{where}: the name of an index has at most {NAME_BYTES_MAX} bytes")
         self.name = self.name or attribute
 
-    def __get__(self, actor: object, owner: type[DurableActor[S]], /) -> Index[S, V]:
+    def __get__[S](self, actor: object, owner: type[DurableActor[S]], /) -> Index[S, V]:
         """Return the index of this very class. A subclass has its own, as it has its own rows."""
         return Index(owner, self.name, self.version, self.function, self.many)
 
 
 @overload
-def index(
+def index[V](
     function: Callable[[Any], V | None], *, version: int = 1, expose: bool | None = None, many: Literal[False] = False
 ) -> DeclaredIndex[V]: ...
 
 
 @overload
-def index(
+def index[V](
     function: Callable[[Any], Iterable[V] | None], *, version: int = 1, expose: bool | None = None, many: Literal[True]
 ) -> DeclaredIndex[V]: ...
 
@@ -176,7 +172,7 @@ class IndexAccess(ABC):
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
         """See `SharedAccess`."""
 
-    def find(
+    def find[S, V](
         self,
         index: Index[S, V],
         equal: object = ...,
@@ -230,7 +226,7 @@ class IndexAccess(ABC):
         refuse_between_steps("count()", _AS_STEP)
         return cast("int", await self._open("finder").count(index, equal, start, stop, stale_ok))
 
-    async def read(self, ref: Stateful[S], /) -> S | None:
+    async def read[S](self, ref: Stateful[S], /) -> S | None:
         """Return a copy of a keyed actor's saved state, or None if it has none.
 
         Raises:

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from typing import Concatenate, Generic, NoReturn, ParamSpec, TypeVar, cast
+from typing import Concatenate, NoReturn, cast
 
 from ringcast.errors import CodecError, ConfigError
 
-P = ParamSpec("P")
-R = TypeVar("R")
-T_co = TypeVar("T_co", covariant=True)
 
-
-class Isolated(ABC, Generic[T_co]):
+class Isolated[T](ABC):
     """An object in a process that is linked to an actor; see `Context.isolate`.
 
     Calls run one at a time, in order, in the main thread of the process. Arguments and results are copied. The handle
@@ -21,7 +17,7 @@ class Isolated(ABC, Generic[T_co]):
     """
 
     @abstractmethod
-    async def call(self, function: Callable[Concatenate[T_co, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call[**P, R](self, function: Callable[Concatenate[T, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run ``function(the_object, *args, **kwargs)`` in the process, and return its result or raise its exception.
 
         For an abstract or protocol method without an implementation, the object's own method runs instead.
@@ -35,9 +31,9 @@ class Isolated(ABC, Generic[T_co]):
         """
 
     @abstractmethod
-    def stream(
-        self, function: Callable[Concatenate[T_co, P], Iterable[R]], /, *args: P.args, **kwargs: P.kwargs
-    ) -> AsyncGenerator[R, None]:
+    def stream[**P, R](
+        self, function: Callable[Concatenate[T, P], Iterable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> AsyncGenerator[R]:
         """Iterate over the generator that ``function(the_object, *args, **kwargs)`` returns.
 
         Each item is computed when it is requested, and counts as a `call`. Leaving the loop closes the generator.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from .step_policy import StepPolicy
 
-RefFactory: TypeAlias = Callable[[Any, str], Any]
+type RefFactory = Callable[[Any, str], Any]
 """The ``ref`` method of a node, a client or a context."""
 
 # A job's options travel among its keyword arguments, under names that no parameter can have.

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from .naming import MAIN_MODULES, NAME_MAX, given_names, main_module_name, named_classes
 
-C = TypeVar("C", bound=type)
 
-
-def named(name: str, *, aliases: Sequence[str] = ()) -> Callable[[C], C]:
+def named[C: type](name: str, *, aliases: Sequence[str] = ()) -> Callable[[C], C]:
     """Set the name of a dataclass, enum, model or exception in messages and stored state.
 
     The default name is ``module:qualname``. When you move or rename a class, give it its former name. Stored state

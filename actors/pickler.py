@@ -1,7 +1,7 @@
 """cloudpickle's pickler, extended to annotations that cannot be evaluated.
 
-Since Python 3.14 an annotation may name a type that is imported only for type checkers. cloudpickle evaluates the
-annotations of every function that it sends by value, and would raise `NameError`. This pickler sends them as strings.
+An annotation may name a type that is imported only for type checkers. cloudpickle evaluates the annotations of
+every function that it sends by value, and would raise `NameError`. This pickler sends them as strings.
 
 Import this module lazily: cloudpickle is slow to import.
 """
@@ -13,6 +13,7 @@ import io
 import operator
 import pickle
 import sys
+from annotationlib import Format, ForwardRef, get_annotations
 from collections.abc import Callable
 from types import FunctionType
 from typing import Any, cast
@@ -23,16 +24,14 @@ from ringcast.legacy.class_paths import FORMER_MODULES
 
 from .naming import import_class, released_name
 
-if sys.version_info >= (3, 14):
-    from annotationlib import Format, ForwardRef, get_annotations
 
-    def _with_string_annotations(function: FunctionType) -> FunctionType:
-        """Return a copy of `function` whose annotations are strings."""
-        copy = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
-        for name in ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"):
-            setattr(copy, name, getattr(function, name))
-        copy.__annotations__ = get_annotations(function, format=Format.STRING)
-        return copy
+def _with_string_annotations(function: FunctionType) -> FunctionType:
+    """Return a copy of `function` whose annotations are strings."""
+    copy = FunctionType(function.__code__, function.__globals__, closure=function.__closure__)
+    for name in ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__"):
+        setattr(copy, name, getattr(function, name))
+    copy.__annotations__ = get_annotations(function, format=Format.STRING)
+    return copy
 
 
 class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
@@ -45,14 +44,13 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(obj, FunctionType) and obj.__module__ in FORMER_MODULES:
             return NotImplemented  # by name; cloudpickle would send it by value unless that module is imported
         reduce = cast("Any", super()).reducer_override
-        if sys.version_info >= (3, 14):
-            if type(obj) is ForwardRef:  # as in a dataclass field; it refers to all globals of its module
-                return ForwardRef, (obj.__forward_arg__,)
-            if isinstance(obj, FunctionType):
-                try:
-                    return reduce(obj)
-                except Exception:  # an annotation can raise anything; an unrelated error recurs for the copy
-                    return reduce(_with_string_annotations(obj))
+        if type(obj) is ForwardRef:  # as in a dataclass field; it refers to all globals of its module
+            return ForwardRef, (obj.__forward_arg__,)
+        if isinstance(obj, FunctionType):
+            try:
+                return reduce(obj)
+            except Exception:  # an annotation can raise anything; an unrelated error recurs for the copy
+                return reduce(_with_string_annotations(obj))
         reduced = reduce(obj)
         if isinstance(obj, type) and reduced is not NotImplemented and hasattr(obj, "__struct_config__"):
             return _with_struct_fields(obj, reduced)

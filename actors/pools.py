@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeVar, cast
+from typing import cast
 
 from .placement import LeastLoaded, Placement
 from .props import Props
 from .shared import SharedAccess
-
-A = TypeVar("A")
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +32,7 @@ class PoolAccess(SharedAccess):
 
     __slots__ = ()
 
-    async def pool(
+    async def pool[A](
         self,
         props: Props[A],
         *,

@@ -5,18 +5,14 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, ParamSpec, TypeVar, cast, get_origin
+from typing import Any, cast, get_origin
 
 from .actor import Actor, actor_type
 from .signatures import why_not_bound
 
-P = ParamSpec("P")
-A = TypeVar("A")
-ActorT = TypeVar("ActorT", bound=Actor)
-
 
 @dataclass(frozen=True, slots=True)
-class Props(Generic[A]):
+class Props[A]:
     """An actor class and its constructor arguments. Create one with `props` and pass it to `Node.spawn`."""
 
     cls: type[A]
@@ -40,7 +36,7 @@ def require_concrete(cls: type) -> None:
         raise TypeError(f"{cls.__qualname__} is abstract: implement {missing} in a subclass")
 
 
-def props(cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Props[ActorT]:
+def props[**P, ActorT: Actor](cls: Callable[P, ActorT], /, *args: P.args, **kwargs: P.kwargs) -> Props[ActorT]:
     """Describe an actor to spawn: ``props(Worker, "queue", retries=3)``.
 
     Raises:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import typing
 from collections.abc import Awaitable, Callable, Collection, Iterable
-from typing import TYPE_CHECKING, Any, NewType, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NewType, NoReturn, cast
 
 from ringcast.errors import ConfigError
 
@@ -17,10 +17,8 @@ from .naming import MAIN_MODULES, main_module_name
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-T = TypeVar("T")
 
-
-def provided(key: TypeForm[T], /) -> T:
+def provided[T](key: TypeForm[T], /) -> T:
     """Declare an attribute that the node supplies: ``db = provided(AsyncEngine)`` in the body of an actor class.
 
     The attribute is already available in ``__init__``. All actors on a node share the value that the node's provider

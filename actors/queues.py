@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Unpack, cast, overload
 
 from .dicts import SchemaOptions
 from .keys import ActorKey
@@ -16,11 +16,9 @@ from .supervision import Backoff
 if TYPE_CHECKING:
     from typing_extensions import TypeForm
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True)
-class FailedItem(Generic[T]):
+class FailedItem[T]:
     """A queue item that was dead-lettered after its last attempt, or a failing topic message that blocks a cursor.
 
     Attributes:
@@ -36,7 +34,7 @@ class FailedItem(Generic[T]):
     tries: int
 
 
-class QueueWriter(ABC, Generic[T]):
+class QueueWriter[T](ABC):
     """The producer side of a queue, which is the only side available to clients. Get one from `Client.queue`."""
 
     name: str
@@ -58,7 +56,7 @@ class QueueWriter(ABC, Generic[T]):
         """
 
 
-class Queue(QueueWriter[T]):
+class Queue[T](QueueWriter[T]):
     """A named queue whose items are each handled at least once, oldest first. Get one from `Node.queue`."""
 
     @abstractmethod
@@ -146,9 +144,9 @@ class QueueAccess(SharedAccess):
     __slots__ = ()
 
     @overload
-    def queue(self, name: str, of: type[T], **options: Unpack[QueueOptions]) -> Queue[T]: ...
+    def queue[T](self, name: str, of: type[T], **options: Unpack[QueueOptions]) -> Queue[T]: ...
     @overload
-    def queue(self, name: str, of: TypeForm[T], **options: Unpack[QueueOptions]) -> Queue[T]: ...
+    def queue[T](self, name: str, of: TypeForm[T], **options: Unpack[QueueOptions]) -> Queue[T]: ...
     @overload
     def queue(self, name: str, of: object = ..., **options: Unpack[QueueOptions]) -> Queue[Any]: ...
     def queue(self, name: str, of: object = object, **options: Unpack[QueueOptions]) -> Queue[Any]:
@@ -180,9 +178,9 @@ class QueueWriterAccess(SharedAccess):
     __slots__ = ()
 
     @overload
-    def queue(self, name: str, of: type[T]) -> QueueWriter[T]: ...
+    def queue[T](self, name: str, of: type[T]) -> QueueWriter[T]: ...
     @overload
-    def queue(self, name: str, of: TypeForm[T]) -> QueueWriter[T]: ...
+    def queue[T](self, name: str, of: TypeForm[T]) -> QueueWriter[T]: ...
     @overload
     def queue(self, name: str, of: object = ...) -> QueueWriter[Any]: ...
     def queue(self, name: str, of: object = object) -> QueueWriter[Any]:

@@ -167,7 +167,7 @@ def next_match(pattern: str, zone: str, after: float) -> float:
 
     try:
         start = datetime.fromtimestamp(after // 1, UTC if zone == "UTC" else ZoneInfo(zone))
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         raise TypeError(
             f'Cron(tz={zone!r}): no such time zone on this machine; give a name such as "Europe/Berlin", or install '
             f"the package tzdata"

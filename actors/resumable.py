@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, TypeVar, TypeVarTuple, Unpack, cast, overload
+from typing import TYPE_CHECKING, Any, Unpack, cast, overload
 
 from .concurrency import check_parameters
 from .messages import HOOKS, LimitedRunOptions
@@ -17,9 +17,6 @@ from .turn import BetweenSteps, running_turn
 if TYPE_CHECKING:
     from .approvals import Decision
     from .context import Context
-
-A = TypeVar("A")
-Ts = TypeVarTuple("Ts")
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,11 +65,11 @@ class CurrentRun:
         return name if count == 1 else f"{name} #{count}"
 
     @overload
-    def step(
+    def step[*Ts, A](
         self, name: str, call: Callable[[*Ts], Awaitable[A]], /, *args: *Ts, **options: Unpack[StepKeywords]
     ) -> Coroutine[Any, Any, A]: ...
     @overload
-    def step(
+    def step[*Ts, A](
         self, name: str, call: Callable[[*Ts], A], /, *args: *Ts, **options: Unpack[StepKeywords]
     ) -> Coroutine[Any, Any, A]: ...
     def step(  # type: ignore[misc]  # mypy cannot match `*args` to a TypeVarTuple
@@ -85,7 +82,7 @@ class CurrentRun:
         """Wait for a time, between steps; see `Context.sleep`."""
         return cast("Coroutine[Any, Any, None]", self._context.sleep(duration, name=name))
 
-    def until(
+    def until[A](
         self, condition: Callable[[], A], timeout: float | timedelta | None = None, *, name: str
     ) -> Coroutine[Any, Any, A | None]:
         """Wait for a condition on the actor's state, between steps; see `Context.until`."""

@@ -7,7 +7,6 @@ import math
 import random
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import ParamSpec, TypeVar
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CallTimeout, ConfigError, MailboxFull, StoreError, Unreachable
@@ -18,9 +17,6 @@ from .ref import ActorRef, display
 from .supervision import Backoff
 from .turn import running_turn
 from .verbs import message_parts
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _LEAST_SHARE = 0.6
 """The least share of a refused call's remaining time that is waited. The calls ahead of it take at least as much."""
@@ -51,7 +47,7 @@ class Retry:
         if not isinstance(self.backoff, Backoff):
             raise ConfigError(f"Retry(backoff={self.backoff!r}): it takes a Backoff(…)")
 
-    async def __call__(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def __call__[**P, R](self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Ask, and return the first reply; see `retry`."""
         ref, message = message_parts(method, "retry")
         if message.streams:
@@ -99,7 +95,7 @@ def _left_of_turn() -> float:
     return max(float(turn.envelope.deadline) - monotonic(), 0.0)
 
 
-async def retry(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+async def retry[**P, R](method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
     """Call a handler, and retry automatically whenever that is safe: ``await retry(cart.add, "tea")``.
 
     `Unreachable`, `MailboxFull` and `CallTimeout` are retried if the handler has certainly not run. If it may have run,

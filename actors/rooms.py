@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, NoReturn, cast, overload
 
 from .shared import SharedAccess, checked_name
 from .topics import Inbox
@@ -14,10 +14,8 @@ if TYPE_CHECKING:
 
     from .stored import Stored, StoredList
 
-T = TypeVar("T")
 
-
-class Present(ABC, Generic[T]):
+class Present[T](ABC):
     """One entry of a `Presence`. Get one from `Presence.enter`.
 
     Attributes:
@@ -36,7 +34,7 @@ class Present(ABC, Generic[T]):
         """
 
 
-class Presence(ABC, Generic[T]):
+class Presence[T](ABC):
     """A named set of entries, each of which lasts as long as an ``async with`` block. Get one from `Node.presence`."""
 
     @abstractmethod
@@ -69,7 +67,7 @@ class RoomAccess(SharedAccess):
 
     __slots__ = ()
 
-    def follow(
+    def follow[T](
         self, ref: object, list: Stored[StoredList[T]], *, after: str | None = None, last: int | None = None
     ) -> Inbox[T]:
         """Return an inbox that yields the committed items of an actor's stored list, each once and in order.
@@ -97,9 +95,9 @@ class RoomAccess(SharedAccess):
         return cast("Inbox[T]", self._open("followed_list", ref, list, after, last))
 
     @overload
-    def presence(self, name: str, type: type[T]) -> Presence[T]: ...
+    def presence[T](self, name: str, type: type[T]) -> Presence[T]: ...
     @overload
-    def presence(self, name: str, type: TypeForm[T]) -> Presence[T]: ...
+    def presence[T](self, name: str, type: TypeForm[T]) -> Presence[T]: ...
     def presence(self, name: str, type: object) -> Presence[Any]:
         """Return the presence with this name. It is created automatically on first use, and needs no store.
 

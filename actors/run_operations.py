@@ -8,14 +8,14 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Iterable
-from typing import Final, Literal, TypeAlias, get_args
+from typing import Final, Literal, get_args
 
 from .messages import HandlerOptions, Message, ResumableOptions
 
-RunVerb: TypeAlias = Literal["start", "status", "result", "follow", "steps", "cancel", "approvals", "approve", "deny"]
+RunVerb = Literal["start", "status", "result", "follow", "steps", "cancel", "approvals", "approve", "deny"]
 """An operation of a run's handle, as an ``authorize`` hook sees it."""
 
-RunOperation: TypeAlias = Literal[RunVerb, "outcome"]
+RunOperation = Literal[RunVerb, "outcome"]
 """An operation on the wire. A hook sees ``outcome`` as ``result``."""
 
 OPERATIONS: Final[tuple[RunOperation, ...]] = get_args(RunOperation)

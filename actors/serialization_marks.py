@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import sys
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 from weakref import WeakKeyDictionary
@@ -81,7 +82,7 @@ def declared_types(function: Any) -> dict[str, Any]:
     function = inspect.unwrap(function)
     module = getattr(sys.modules.get(function.__module__), "__dict__", {})
     types: dict[str, Any] = {}
-    for name, written in _annotations_of(function).items():
+    for name, written in get_annotations(function, format=Format.FORWARDREF).items():
         with contextlib.suppress(Exception):  # an annotation is an expression, which can raise anything
             types[name] = _evaluated(written, module)
     return types
@@ -144,7 +145,7 @@ def _declarations(cls: Any) -> Iterator[tuple[str, Any]]:
             yield name, declared.default
     for base in cls.__mro__:
         module = getattr(sys.modules.get(base.__module__), "__dict__", {})
-        for name, written in _annotations_of(base).items():
+        for name, written in get_annotations(base, format=Format.FORWARDREF).items():
             # One at a time, so that a name which only type checkers import does not hide the other fields' marks.
             with contextlib.suppress(Exception):  # an annotation is an expression, which can raise anything
                 yield name, _evaluated(written, module)
@@ -161,14 +162,6 @@ def _evaluated(annotation: Any, module: dict[str, Any]) -> Any:
             if error.name is None or error.name in missing:
                 raise
             missing[error.name] = Any
-
-
-def _annotations_of(owner: Any) -> dict[str, Any]:
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        return get_annotations(owner, format=Format.FORWARDREF)
-    return inspect.get_annotations(owner)
 
 
 def _descriptions(part: Any) -> Iterator[str]:

@@ -1,14 +1,14 @@
 """The parameters of a function, without evaluating its annotations.
 
-From Python 3.14 on, annotations are evaluated when they are first read, and `inspect.signature` reads them. A class
-that names a type which is imported for type checkers only, or defined further down, would raise `NameError` there.
+Annotations are evaluated when they are first read, and `inspect.signature` reads them. A class that names a type
+which is imported for type checkers only, or defined further down, would raise `NameError` there.
 """
 
 from __future__ import annotations
 
 import functools
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
 
@@ -20,11 +20,7 @@ def signature(function: Callable[..., Any]) -> inspect.Signature:
         TypeError: If `function` is not callable.
         ValueError: If no signature is available, as for some built-in types.
     """
-    if sys.version_info < (3, 14):
-        return inspect.signature(function)
-    import annotationlib  # type: ignore[import-not-found,unused-ignore]  # new in 3.14
-
-    return inspect.signature(function, annotation_format=annotationlib.Format.FORWARDREF)
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 @functools.lru_cache(1024)

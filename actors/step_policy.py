@@ -7,7 +7,7 @@ import math
 import random
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Literal, NamedTuple, TypeAlias, TypedDict
+from typing import Literal, NamedTuple, TypedDict
 
 from ringcast.errors import ConfigError, RunCancelled, StepInterrupted
 
@@ -15,7 +15,7 @@ from .messages import TIMEOUT_MAX, is_timeout
 from .reminders import in_seconds
 from .supervision import Backoff
 
-RetryIf: TypeAlias = Callable[[Exception], bool | float | timedelta]
+type RetryIf = Callable[[Exception], bool | float | timedelta]
 """Judges a step's exception: False if it is final, True for another try, or the time to wait before that."""
 
 

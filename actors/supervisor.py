@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, TypeVar, Unpack, cast
+from typing import Any, Unpack, cast
 
 from .actor import Actor, ClassKeywords
 from .messages import handler
@@ -63,9 +63,6 @@ class ChildSpec:
             )
         if not self.name:
             object.__setattr__(self, "name", self.props.cls.__name__)
-
-
-SupervisorT = TypeVar("SupervisorT", bound="Supervisor")
 
 
 class Supervisor(Actor, ABC):

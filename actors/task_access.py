@@ -5,13 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Generator, Iterable
 from concurrent.futures import Executor
-from typing import Any, Literal, ParamSpec, Protocol, Self, TypedDict, TypeVar, overload
+from typing import Any, Literal, Protocol, Self, TypedDict, overload
 
 from .placement import Device, Labels, Local, Ring
-
-P = ParamSpec("P")
-R = TypeVar("R")
-T = TypeVar("T")
 
 
 class TaskKeywords(TypedDict, total=False):
@@ -26,7 +22,7 @@ class TaskKeywords(TypedDict, total=False):
     priority: int
 
 
-class MapResults(Protocol[R]):
+class MapResults[R](Protocol):
     """The results of `ActorTasks.map`; see `Results`."""
 
     def __await__(self) -> Generator[Any, None, list[R]]:
@@ -56,12 +52,14 @@ class ActorTasks(Protocol):
     """The `Tasks` of an actor. Kept values are untyped here."""
 
     @overload
-    def submit(self, fn: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]: ...
+    def submit[**P, R](
+        self, fn: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
+    ) -> asyncio.Task[R]: ...
     @overload
-    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]: ...
+    def submit[**P, R](self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]: ...
 
     @overload
-    def map(
+    def map[T, R](
         self,
         fn: Callable[[T], Awaitable[R]],
         items: Iterable[T] | AsyncIterable[T],
@@ -72,7 +70,7 @@ class ActorTasks(Protocol):
         progress: bool | str = False,
     ) -> MapResults[R]: ...
     @overload
-    def map(
+    def map[T, R](
         self,
         fn: Callable[[T], R],
         items: Iterable[T] | AsyncIterable[T],
@@ -83,7 +81,7 @@ class ActorTasks(Protocol):
         progress: bool | str = False,
     ) -> MapResults[R]: ...
     @overload
-    def map(
+    def map[T](
         self,
         fn: Callable[[T], object],
         items: Iterable[T] | AsyncIterable[T],

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import Protocol, TypeVar
-
-Connection = TypeVar("Connection", covariant=True)
+from typing import Protocol
 
 
 class Session(Protocol):
@@ -15,16 +13,13 @@ class Session(Protocol):
     def close(self) -> Awaitable[object]: ...
 
 
-SessionT = TypeVar("SessionT", bound=Session)
-
-
-class AsyncpgPool(Protocol[Connection]):
+class AsyncpgPool[Connection](Protocol):
     """An ``asyncpg.Pool``."""
 
     def acquire(self) -> Awaitable[Connection]: ...
 
 
-class PsycopgPool(Protocol[Connection]):
+class PsycopgPool[Connection](Protocol):
     """An ``AsyncConnectionPool`` of psycopg."""
 
     def getconn(self) -> Awaitable[Connection]: ...

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from contextvars import copy_context
 from types import MethodType
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import Any, Concatenate, cast
 
 from ringcast._timing.yielding import gather_in_batches
 from ringcast.errors import ConfigError
@@ -21,10 +21,6 @@ from .messages import HOOKS, Message
 from .method_names import message_name
 from .ref import ActorRef, CallOptions, checked_timeout, require_ref
 from .turn import current_turn, holding_back, new_chain, refuse_between_steps
-
-P = ParamSpec("P")
-T = TypeVar("T")
-R = TypeVar("R")
 
 _NO_OPTIONS = CallOptions()
 
@@ -56,7 +52,7 @@ def message_parts(method: object, function_name: str) -> tuple[ActorRef, Message
     raise TypeError(f"{function_name} takes a message of a ref, such as {function_name}(ref.add, 1), not {method!r}")
 
 
-async def tell(method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+async def tell[**P](method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
     """Send a one-way message: ``await tell(counter.add, 1)``.
 
     Delivery is at most once. Returns when flow control has accepted the message, without waiting for the handler. An
@@ -79,7 +75,7 @@ async def tell(method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs
         await waiting
 
 
-def using(
+def using[T](
     ref: T,
     *,
     timeout: float | None = None,
@@ -120,7 +116,7 @@ def using(
     return cast(T, copy)
 
 
-def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]:
+def submit[**P, R](method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Task[R]:
     """Send an ask immediately and return a task for its reply: ``task = submit(cart.total)``.
 
     The call does not inherit the current turn's deadline and call chain. Cancelling the task cancels the call.
@@ -161,7 +157,7 @@ def submit(method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwar
     return task
 
 
-async def broadcast(
+async def broadcast[T, **P, R](
     refs: Iterable[T], method: Callable[Concatenate[T, P], Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs
 ) -> list[R | Exception]:
     """Ask several actors the same message concurrently: ``await broadcast(refs, Cart.total)``.

@@ -23,7 +23,7 @@ from importlib.metadata import version
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
-from typing import Any, NamedTuple, TypeAlias, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 import asyncpg
 from pydantic import TypeAdapter
@@ -40,8 +40,7 @@ from benchmarks.servers import Server, postgresql_server
 from ringcast import DurableActor, Node, __version__, handler, run
 from ringcast.runtime.stores.postgresql.compression import should_use_lz4
 
-T = TypeVar("T")
-Clock: TypeAlias = Callable[[], float]
+type Clock = Callable[[], float]
 
 HEADS = ["Work", "ringcast", "Beside", "Ratio"]
 KEYS = 500
@@ -119,7 +118,7 @@ ACTORS: dict[str, Any] = {"models": Chat, "dataclasses": PlainChat}
 VIEWED_ACTORS: dict[str, Any] = {"models": ViewedChat, "dataclasses": ViewedPlainChat}
 
 
-async def in_turns(measure: Callable[[T], Awaitable[float]], ours: T, theirs: T) -> tuple[float, float]:
+async def in_turns[T](measure: Callable[[T], Awaitable[float]], ours: T, theirs: T) -> tuple[float, float]:
     """Return the microseconds of a call on each side. A first round is not counted."""
     pairs = [(await measure(ours), await measure(theirs)) for _ in range(ROUNDS + 1)][1:]
     return median(a for a, _ in pairs), median(b for _, b in pairs)

@@ -116,7 +116,7 @@ def _by_name(body: list[ast.stmt]) -> dict[str, list[ast.stmt]]:
         match statement:
             case ast.FunctionDef(name) | ast.AsyncFunctionDef(name) | ast.ClassDef(name):
                 found.setdefault(name, []).append(statement)
-            case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
+            case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)) | ast.TypeAlias(ast.Name(name)):
                 found.setdefault(name, []).append(statement)
             case _:
                 pass
@@ -166,7 +166,7 @@ def _describe(definition: Definition) -> Iterator[str]:
         return
     yield from _decorators(cls, "")
     bases = ", ".join(ast.unparse(base) for base in cls.bases if not _internal_base(definition.module, base))
-    yield f"class {cls.name}({bases})" if bases else f"class {cls.name}"
+    yield f"class {_generic_name(cls)}({bases})" if bases else f"class {_generic_name(cls)}"
     yield from _summary(cls, INDENT)
     for name, statements in _members(definition.module, cls).items():
         is_public = not name.startswith("_") and name not in INTERNAL
@@ -202,7 +202,7 @@ def _signature(function: Function, indent: str) -> Iterator[str]:
     returns = f" -> {ast.unparse(function.returns)}" if function.returns else ""
     parts = list(_parameters(function))
     parts[-1] += f"){returns}"
-    line = f"{indent}{keyword} {function.name}({parts[0]}"
+    line = f"{indent}{keyword} {_generic_name(function)}({parts[0]}"
     for part in parts[1:]:
         if len(f"{line}, {part},") > WIDTH:
             yield f"{line},"
@@ -210,6 +210,11 @@ def _signature(function: Function, indent: str) -> Iterator[str]:
         else:
             line += f", {part}"
     yield line
+
+
+def _generic_name(node: Function | ast.ClassDef) -> str:
+    parameters = ", ".join(map(ast.unparse, node.type_params))
+    return f"{node.name}[{parameters}]" if parameters else node.name
 
 
 def _parameters(function: Function) -> Iterator[str]:

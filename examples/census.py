@@ -99,7 +99,7 @@ async def pause_of(ref: Shard | FileCounter, since: float) -> float:
         try:
             await ref.ping()
             return time.perf_counter() - since
-        except (CallError, StoreError):
+        except CallError, StoreError:
             await asyncio.sleep(RETRY)
 
 
@@ -148,7 +148,7 @@ class Census:
         while True:
             try:
                 return await self._node.ref(FileCounter, number).count(paths)
-            except (CallError, StoreError):  # the node of the batch is gone, or one of the shards did not answer
+            except CallError, StoreError:  # the node of the batch is gone, or one of the shards did not answer
                 self.report.calls_failed += 1
                 await asyncio.sleep(RETRY)
 

@@ -92,7 +92,7 @@ class Bank:
                 self.ended[number] = "done"
             except ValueError:
                 self.ended[number] = "refused"
-            except (CallError, StoreError):  # it has happened wholly or not at all; the ledgers will tell
+            except CallError, StoreError:  # it has happened wholly or not at all; the ledgers will tell
                 self.ended[number] = "unanswered"
                 await asyncio.sleep(0.05)
 

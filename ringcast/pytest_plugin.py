@@ -124,7 +124,7 @@ def pytest_unconfigure(config: pytest.Config) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown() -> Generator[None, None, None]:
+def pytest_runtest_teardown() -> Generator[None]:
     """Delete the default stores and checkpoints after a test, unless a node (such as a fixture's) still uses them."""
     try:
         return (yield)

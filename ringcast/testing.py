@@ -28,20 +28,21 @@ import math
 from collections.abc import AsyncIterator, Callable, Collection, Coroutine
 from contextlib import asynccontextmanager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, cast, overload
 
+from .actors.actor import Actor
 from .actors.approvals import PendingApproval
 from .actors.durable import DurableActor
 from .actors.indexes import IndexAccess
 from .actors.keys import ActorKey
 from .actors.placement import Placement
-from .actors.props import ActorT, Props
+from .actors.props import Props
 from .actors.ref import require_ref
 from .actors.reminders import in_seconds
 from .actors.run_handle import RunStatus
 from .actors.signatures import signature
 from .actors.supervision import PERMANENT, Restart
-from .actors.supervisor import SupervisorT
+from .actors.supervisor import Supervisor
 from .discovery.member import Event, Member, View
 from .runtime.clients.client import Client
 from .runtime.durable.enqueue.uncommitted import SentMessage, sent_messages
@@ -84,9 +85,6 @@ __all__ = [
     "wait_for_sent_work",
 ]
 
-A = TypeVar("A")
-P = ParamSpec("P")
-T = TypeVar("T")
 
 SETTLED = 90.0
 """The default timeout of `Cluster.settled`, in virtual seconds. Nodes retry seeds and former members every 30 s."""
@@ -167,7 +165,7 @@ class ClusterNode(IndexAccess, JobAccess):
         """This node's record of `tell` messages that were not handled."""
         return self.node.dead_letters
 
-    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
+    def ref[ActorT: Actor](self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return a ref to a keyed actor whose calls go through this node; see `Node.ref`."""
         return self._forwarder().wrap_refs(self.node.ref(cls, key))
 
@@ -175,7 +173,7 @@ class ClusterNode(IndexAccess, JobAccess):
     def _job_key_owner(self) -> str:
         return self.node._job_key_owner
 
-    async def spawn(
+    async def spawn[A](
         self,
         props: Props[A],
         name: str | None = None,
@@ -186,21 +184,25 @@ class ClusterNode(IndexAccess, JobAccess):
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.spawn(props, name, restart, on)))
 
-    async def pool(self, props: Props[ActorT], **options: Any) -> ActorT:
+    async def pool[ActorT: Actor](self, props: Props[ActorT], **options: Any) -> ActorT:
         """Start a pool, and return a ref whose calls go through this node; see `Node.pool`."""
         return self._forwarder().wrap_refs(await self.run(lambda node: node.pool(props, **options)))
 
-    async def supervise(self, cls: type[SupervisorT], name: str | None = None) -> SupervisorT:
+    async def supervise[SupervisorT: Supervisor](self, cls: type[SupervisorT], name: str | None = None) -> SupervisorT:
         """Start a supervisor with its children, once for the cluster; see `Node.supervise`."""
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.supervise(cls, name)))
 
-    async def lookup(self, cls: type[ActorT], name: str | None = None, *, parent: object = None) -> ActorT | None:
+    async def lookup[ActorT: Actor](
+        self, cls: type[ActorT], name: str | None = None, *, parent: object = None
+    ) -> ActorT | None:
         """Return a ref to the spawned actor of this name, whose calls go through this node; see `Node.lookup`."""
         forwarder = self._forwarder()
         return forwarder.wrap_refs(await self.run(lambda node: node.lookup(cls, name, parent=parent)))
 
-    async def send(self, session: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+    async def send[**P](
+        self, session: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs
+    ) -> str:
         """Send a message when a fake session commits, and return its id; see `Node.send`."""
         return await self.run(lambda node: node.send(session, method, *args, **kwargs))
 
@@ -247,11 +249,11 @@ class ClusterNode(IndexAccess, JobAccess):
         """Return this node's counters; see `Node.stats`."""
         return self.node.stats()
 
-    def provided(self, key: TypeForm[T]) -> T:
+    def provided[T](self, key: TypeForm[T]) -> T:
         """Return a dependency that this node provides; see `Node.provided`."""
         return self.node.provided(key)
 
-    async def run(self, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
+    async def run[T](self, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
         """Run `work` on this node's application loop and return its result.
 
         Raises:
@@ -301,11 +303,13 @@ class ClusterClient(IndexAccess, JobAccess):
         """This client's record of `tell` messages that were not handled."""
         return self.client.dead_letters
 
-    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
+    def ref[ActorT: Actor](self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return a ref to a keyed actor whose calls go through this client; see `Client.ref`."""
         return self._forwarder.wrap_refs(self.client.ref(cls, key))
 
-    async def lookup(self, cls: type[ActorT], name: str | None = None, *, parent: object = None) -> ActorT | None:
+    async def lookup[ActorT: Actor](
+        self, cls: type[ActorT], name: str | None = None, *, parent: object = None
+    ) -> ActorT | None:
         """Return a ref to the spawned actor of this name, whose calls go through this client; see `Client.lookup`."""
         return self._forwarder.wrap_refs(await self.run(lambda client: client.lookup(cls, name, parent=parent)))
 
@@ -313,7 +317,7 @@ class ClusterClient(IndexAccess, JobAccess):
     def _job_key_owner(self) -> str:
         return self.client._job_key_owner
 
-    async def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+    async def run[T](self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         """Run `work` in this client's process and return its result.
 
         Raises:
@@ -366,14 +370,16 @@ class Cluster(IndexAccess, JobAccess):
         """The nodes that are running and not paused."""
         return [node for node in self.nodes if node.is_running and not node.is_paused]
 
-    def ref(self, cls: type[ActorT], key: ActorKey) -> ActorT:
+    def ref[ActorT: Actor](self, cls: type[ActorT], key: ActorKey) -> ActorT:
         """Return a ref to a keyed actor whose calls go through the first running node.
 
         The ref is bound to that node. Get a new ref after killing the node.
         """
         return self._any().ref(cls, key)
 
-    async def send(self, session: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+    async def send[**P](
+        self, session: object, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs
+    ) -> str:
         """Send a message when a fake session commits, through the first running node; see `Node.send`."""
         return await self._any().send(session, method, *args, **kwargs)
 
@@ -706,7 +712,7 @@ async def wait_for_sent_work(node: Node | Cluster, /, *others: Node, within: flo
     await wait_until_finished(survey_all, within)
 
 
-def run(main: Callable[[], Coroutine[Any, Any, T]], seed: int = 0, *, limit: float = LIMIT, **options: Any) -> T:
+def run[T](main: Callable[[], Coroutine[Any, Any, T]], seed: int = 0, *, limit: float = LIMIT, **options: Any) -> T:
     """Run a coroutine in virtual time and return its result.
 
     Args:
@@ -727,11 +733,11 @@ def run(main: Callable[[], Coroutine[Any, Any, T]], seed: int = 0, *, limit: flo
 
 
 @overload
-def simulated(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]: ...
+def simulated[**P](test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]: ...
 
 
 @overload
-def simulated(
+def simulated[**P](
     *, limit: float = ..., **options: Any
 ) -> Callable[[Callable[P, Coroutine[Any, Any, None]]], Callable[P, None]]: ...
 

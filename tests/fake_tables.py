@@ -6,12 +6,9 @@ A `FakeTables` is a source for `context.transaction`, and its sessions can also 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-Row = TypeVar("Row")
 
 
-class FakeTables(Generic[Row]):
+class FakeTables[Row]:
     """The committed rows. Calling it opens a session, as calling an `async_sessionmaker` does."""
 
     def __init__(self) -> None:
@@ -25,7 +22,7 @@ class FakeTables(Generic[Row]):
         return FakeSession(self)
 
 
-class FakeSession(Generic[Row]):
+class FakeSession[Row]:
     """Collects rows, and adds all of them to the tables when it commits.
 
     `commit` never suspends, so no simulated kill can fall between the rows and what is committed with them.

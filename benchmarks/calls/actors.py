@@ -48,7 +48,7 @@ class Bouncer(Actor):
 
     arrivals: ClassVar[list[asyncio.Future[None]]] = []
 
-    async def bounce(self, other: "Ref[Bouncer]", left: int) -> None:
+    async def bounce(self, other: Ref[Bouncer], left: int) -> None:
         if left:
             await tell(other.bounce, self.context.me, left - 1)
         else:

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import FrameType
-from typing import Any, TypeAlias
+from typing import Any
 from unittest.mock import patch
 
 from ringcast import Node, Seeds, run, tell
@@ -58,9 +58,9 @@ ADVICE = """\
 `python -m benchmarks calls` shows what it costs in time. If what the message does now is worth it, say so in the
 commit, and keep the new numbers with `python -m benchmarks counts --keep`, once for each version of Python in CI."""
 
-Counts: TypeAlias = dict[str, dict[str, int]]
+type Counts = dict[str, dict[str, int]]
 """By operation: instructions and calls."""
-Operation: TypeAlias = Callable[[int], Awaitable[object]]
+type Operation = Callable[[int], Awaitable[object]]
 
 
 class Counter:

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from statistics import median
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from benchmarks.harness.comparison import duration, rate
 
@@ -32,7 +32,7 @@ class Cost(NamedTuple):
     cpu: float
 
 
-Costs: TypeAlias = Mapping[Work, Sequence[Cost]]
+type Costs = Mapping[Work, Sequence[Cost]]
 """The cost of each work in each round."""
 
 MEMORY = Work("streams", "open")

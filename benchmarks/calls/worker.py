@@ -14,14 +14,14 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NoReturn, Protocol, TypeAlias
+from typing import NoReturn, Protocol
 
 IN_FLIGHT = 256
 CENTS = 7
 GROUP = 100
 """The messages for which one call of a load of tells stands."""
 
-Call: TypeAlias = Callable[[int], Awaitable[object]]
+type Call = Callable[[int], Awaitable[object]]
 
 
 class Timed(Protocol):

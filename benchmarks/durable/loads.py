@@ -12,11 +12,10 @@ import random
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from typing import TypeAlias
 
 CALLERS, STEPS, READ_BACK = 64, 10, 10
 
-ByKey: TypeAlias = Callable[[str], Awaitable[int]]
+type ByKey = Callable[[str], Awaitable[int]]
 
 
 async def step(number: int) -> int:

@@ -11,13 +11,12 @@ import random
 import statistics
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeAlias
 
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from .loads import CALLERS, timed
 
-ByName: TypeAlias = Callable[[str], Awaitable[object]]
+type ByName = Callable[[str], Awaitable[object]]
 
 DELAY_SAMPLES = 5
 """The messages in one round of `Delays`."""

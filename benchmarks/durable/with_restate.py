@@ -59,7 +59,7 @@ async def call(keys, handlers):
         while True:
             try:
                 return await post(*request)
-            except (RuntimeError, aiohttp.ClientError):
+            except RuntimeError, aiohttp.ClientError:
                 if time.monotonic() > end:
                     raise
                 await asyncio.sleep(0.2)

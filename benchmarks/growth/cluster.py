@@ -98,7 +98,7 @@ async def _serve(pipe: Connection, options: dict[str, Any]) -> None:
     def read_request() -> None:
         try:
             requests.put_nowait(pipe.recv())
-        except (EOFError, OSError):
+        except EOFError, OSError:
             os._exit(1)  # the benchmark has ended
 
     async def report(node: Node) -> None:
@@ -152,7 +152,7 @@ class ForkedNode:
     def read(self) -> None:
         try:
             report = self.pipe.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise SaturatedError("a node has ended; its error is printed above") from None
         if isinstance(report, Serves):
             self.serves = report

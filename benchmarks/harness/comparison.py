@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from statistics import median
 from time import perf_counter
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
-Operation: TypeAlias = Callable[[], Awaitable[object]]
+type Operation = Callable[[], Awaitable[object]]
 
 
 def duration(microseconds: float) -> str:

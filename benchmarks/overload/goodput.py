@@ -214,7 +214,7 @@ class Trial:
             else:
                 method = getattr(using(node.ref(workload.cls, key), timeout=TIMEOUT), workload.method)
                 await (retry(method, *arguments) if self.retries else method(*arguments))
-        except (CallError, TimeoutError):
+        except CallError, TimeoutError:
             return
         self._good[phase] += time.monotonic() <= due + TIMEOUT
 
@@ -271,7 +271,7 @@ def main(arguments: list[str]) -> int:
             results = [run(trial.measure) for trial in trials]
             cells = [f"{result.burst:5.2f}" for result in results]
             cells.append(f"{min(result.after for result in results):5.2f}")
-            if not all(map(meets_goals, trials, results)):
+            if not all(map(meets_goals, trials, results, strict=True)):
                 has_missed = True
                 cells.append("missed")
             print(f"{name:17}{other:5g}", *cells, flush=True)

@@ -69,7 +69,7 @@ async def respond(route: str, key: int) -> Response:
                 await query_and_compute()
         else:
             await app.state.node.ref(Page if route == "awaiting" else Visits, key).serve()
-    except (CallError, TimeoutError):
+    except CallError, TimeoutError:
         return Response(status_code=503)
     return Response()
 

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
-from typing import TypeVar
 from weakref import WeakKeyDictionary
 
 from ..member import KEY_BYTES, Identity, Member, View, once_per_view
@@ -20,7 +19,6 @@ from ..messages.sizes import view_bytes
 
 __all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "is_next_view", "record_in", "wire_digest_of"]
 
-T = TypeVar("T")
 
 VIEWS_KEPT = 128
 _SENT_MAX = 16
@@ -42,7 +40,7 @@ def is_next_view(view: View, other: View) -> bool:
     return other.lineage == view.lineage and other.number == view.number + 1
 
 
-def fitting(items: Iterable[T], bytes_of: Callable[[T], int]) -> tuple[T, ...]:
+def fitting[T](items: Iterable[T], bytes_of: Callable[[T], int]) -> tuple[T, ...]:
     """Return the first of some views or amendments, and as many of the following as fit into a message."""
     taken: list[T] = []
     size = 0

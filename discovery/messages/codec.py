@@ -88,7 +88,7 @@ class MembershipCodec:
                 LAYOUTS[kind].read(body),
                 tuple(map(_unpack_claim, array_of(claims))),
             )
-        except (ValueError, IndexError, msgpack.UnpackException):
+        except ValueError, IndexError, msgpack.UnpackException:
             return Rejected.MALFORMED
 
 

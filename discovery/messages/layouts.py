@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, fields
 from hashlib import blake2b
-from typing import Any, Generic, TypeVar
+from typing import Any
 from weakref import WeakValueDictionary
 
 from ..member import Identity, Member, View
@@ -23,11 +23,9 @@ from .sizes import pack
 
 __all__ = ["BALLOT", "LAYOUTS", "VIEW", "VOTE", "Field", "maybe"]
 
-T = TypeVar("T")
-
 
 @dataclass(frozen=True, slots=True)
-class Field(Generic[T]):
+class Field[T]:
     """The encoder and decoder for one type of value. `read` raises `ValueError` for invalid input."""
 
     write: Callable[[T], object]
@@ -38,11 +36,11 @@ def _unchanged(value: object) -> object:
     return value
 
 
-def _tuple_of(part: Field[T]) -> Field[tuple[T, ...]]:
+def _tuple_of[T](part: Field[T]) -> Field[tuple[T, ...]]:
     return Field(lambda values: [*map(part.write, values)], lambda value: tuple(map(part.read, array_of(value))))
 
 
-def maybe(part: Field[T]) -> Field[T | None]:
+def maybe[T](part: Field[T]) -> Field[T | None]:
     """Return a variant of `part` that also allows None."""
     return Field(
         lambda value: None if value is None else part.write(value),

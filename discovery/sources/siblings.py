@@ -74,7 +74,7 @@ class Siblings:
         try:
             self._socket = bind_abstract(name)
             others = _NAME.findall(abstract_names().replace(name.encode(), b""))
-        except (OSError, ValueError):  # this system has no abstract sockets, or does not list them
+        except OSError, ValueError:  # this system has no abstract sockets, or does not list them
             return []
         return sorted({int(port) for key, port in others if key.decode() in keys and int(port) < 65536})
 

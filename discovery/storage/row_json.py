@@ -72,7 +72,7 @@ def decode_row(data: bytes | None, keys: Sequence[bytes]) -> ClusterRowContents 
             alternatives=tuple(map(address_of, array_of(fields.get("alternatives", [])))),
             classes=frozenset(map(text_of, array_of(fields.get("classes", [])))),
         )
-    except (ValueError, TypeError, KeyError):
+    except ValueError, TypeError, KeyError:
         nonce = hashlib.sha256(data).hexdigest()
         return ClusterRowContents(
             "", 0, ("unknown:1",), False, 0.0, nonce, _highest(stored), is_foreign=True, is_damaged=True
@@ -110,5 +110,5 @@ def _dump(value: object) -> bytes:
 def _load(data: bytes) -> dict[str, Any]:
     try:
         return {**json.loads(data)}
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return {}

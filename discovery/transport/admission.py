@@ -20,11 +20,9 @@ import ipaddress
 from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
-from typing import Generic, TypeVar
 
 __all__ = ["HOSTS_MAX", "STRANGERS_AT_ONCE", "Admission", "Pending", "Rates", "origin_of", "to_evict"]
 
-T = TypeVar("T", bound=Hashable)
 
 HOSTS_MAX = 4096
 """Maximum number of addresses with a token bucket of their own."""
@@ -119,7 +117,7 @@ class Rates:
             del self._used[origin]
 
 
-def to_evict(candidates: Sequence[T], has_begun: Callable[[T], bool]) -> T:
+def to_evict[T: Hashable](candidates: Sequence[T], has_begun: Callable[[T], bool]) -> T:
     """Return the oldest of `candidates`, sparing those in the older half whose handshake has begun.
 
     The spared ones can finish however many others arrive. Peers that begin and then stall hold at most half the slots.
@@ -128,7 +126,7 @@ def to_evict(candidates: Sequence[T], has_begun: Callable[[T], bool]) -> T:
     return next((candidate for candidate in candidates[:half] if not has_begun(candidate)), candidates[half])
 
 
-class Pending(Generic[T]):
+class Pending[T: Hashable]:
     """A bounded set of connections whose handshake is in progress, oldest first."""
 
     def __init__(self, limits: Admission, has_begun: Callable[[T], bool] = lambda connection: False) -> None:

@@ -72,7 +72,7 @@ class Datagrams:
         try:
             self._sock.sendto(data, (literal, port))
             self.sent += 1
-        except (BlockingIOError, ConnectionRefusedError, ConnectionResetError, socket.gaierror):
+        except BlockingIOError, ConnectionRefusedError, ConnectionResetError, socket.gaierror:
             pass  # Treated as packet loss: a full buffer, an earlier ICMP error, or the wrong address family.
         except OSError:
             self._on_send_failed()
@@ -91,7 +91,7 @@ class Datagrams:
         try:
             flags = socket.AI_V4MAPPED if self._is_ipv6 else 0
             found = await self._loop.getaddrinfo(host, None, family=self._sock.family, flags=flags)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return
         self._keep(host, str(found[0][4][0]))
 

@@ -13,7 +13,7 @@ _STEPS = 16
 
 
 @asynccontextmanager
-async def timeout_of_own_time(seconds: float) -> AsyncGenerator[None, None]:
+async def timeout_of_own_time(seconds: float) -> AsyncGenerator[None]:
     """Like `asyncio.timeout`, but the time by which the loop is late does not count.
 
     Connecting, or asking a server, takes several iterations of the loop. If those are slow, a plain timeout ends every

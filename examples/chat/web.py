@@ -71,7 +71,7 @@ async def talk(socket: WebSocket, name: str, user: UserName, after: str = "") ->
         pass
     except ValidationError:
         raise WebSocketException(status.WS_1008_POLICY_VIOLATION, "not a message") from None
-    except (CallError, StoreError):  # The outage has outlasted the retries. The page reconnects, and sends again.
+    except CallError, StoreError:  # The outage has outlasted the retries. The page reconnects, and sends again.
         raise WebSocketException(status.WS_1013_TRY_AGAIN_LATER) from None
 
 

@@ -68,6 +68,6 @@ def identifiers(path: str) -> list[str]:
     try:
         with tokenize.open(path) as file:
             tokens = list(tokenize.generate_tokens(file.readline))
-    except (SyntaxError, UnicodeDecodeError, tokenize.TokenError):
+    except SyntaxError, UnicodeDecodeError, tokenize.TokenError:
         return [SKIPPED]
     return [token.string for token in tokens if token.type == tokenize.NAME and not iskeyword(token.string)]

@@ -13,7 +13,7 @@ from .meters import Batch
 
 
 class KafkaLog:
-    async def read(self, partition: str, after: int) -> AsyncGenerator[Batch, None]:
+    async def read(self, partition: str, after: int) -> AsyncGenerator[Batch]:
         topic, number = partition.split(":")[:2]
         settings = {
             "bootstrap.servers": os.environ["KAFKA_BROKERS"],

@@ -17,7 +17,7 @@ Batch = list[tuple[int, bytes, bytes | None]]  # offset, key, value; None if the
 
 
 class Log(Protocol):
-    def read(self, partition: str, after: int) -> AsyncGenerator[Batch, None]: ...
+    def read(self, partition: str, after: int) -> AsyncGenerator[Batch]: ...
 
 
 @dataclass

@@ -12,7 +12,7 @@ from .meters import Batch
 
 
 class RedisLog:
-    async def read(self, partition: str, after: int) -> AsyncGenerator[Batch, None]:
+    async def read(self, partition: str, after: int) -> AsyncGenerator[Batch]:
         async with Redis.from_url(os.environ["REDIS_URL"], protocol=2, socket_timeout=10) as client:
             while True:
                 # An offset packs the two numbers of an entry's id into one.

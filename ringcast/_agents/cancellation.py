@@ -8,9 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 CHECK_INTERVAL = 0.5
 """Seconds between two checks. A cancelled call has at least this long to clean up."""
@@ -44,7 +41,7 @@ class CancellationWatch:
         self._timer = task.get_loop().call_later(CHECK_INTERVAL, self._check)
 
 
-async def watched(call: Callable[[], Awaitable[T]]) -> T:
+async def watched[T](call: Callable[[], Awaitable[T]]) -> T:
     """Make a model call under a `CancellationWatch`."""
     watch = CancellationWatch()
     try:

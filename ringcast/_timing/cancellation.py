@@ -10,9 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Generator, Sequence
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 REPEAT = 1.0
 """Seconds between further cancellations of a task that does not end."""
@@ -39,7 +37,7 @@ def heeding_cancellation() -> Generator[Callable[[], None]]:
     check()
 
 
-async def wait_for_cancelled(tasks: Sequence[asyncio.Task[T]], max_wait: float) -> list[T | BaseException]:
+async def wait_for_cancelled[T](tasks: Sequence[asyncio.Task[T]], max_wait: float) -> list[T | BaseException]:
     """Return the outcomes of cancelled tasks. They get `max_wait` seconds to clean up, and are then cancelled again."""
     repeater = _RepeatedCancellation(tasks, max_wait + REPEAT)
     try:
@@ -61,7 +59,7 @@ class _RepeatedCancellation:
         self.timer = asyncio.get_running_loop().call_later(REPEAT, self._cancel_tasks)
 
 
-async def shielded(future: asyncio.Future[T]) -> T:
+async def shielded[T](future: asyncio.Future[T]) -> T:
     """Return the result of a future, which goes on if the waiting task is cancelled.
 
     From Python 3.14 on, `asyncio.shield` would report a later failure to the event loop, even one that is handled.

@@ -9,13 +9,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context
-from typing import Final, TypeVar
+from typing import Final
 
 from .batch_size import BatchSize
 from .clock import monotonic
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 PAUSE_ITERATIONS: Final = 6
 PAUSE_SECONDS: Final = 0.008
@@ -44,7 +41,7 @@ def _count_down(iterations: int, until: float, callback: Callable[[], None]) -> 
         callback()
 
 
-async def gather_in_batches(function: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R | BaseException]:
+async def gather_in_batches[T, R](function: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R | BaseException]:
     """Do what ``asyncio.gather(*map(function, items), return_exceptions=True)`` does, in timed batches.
 
     A batch does not wait for the results of the one before it, so the calls may depend on each other.

@@ -80,7 +80,7 @@ def _database_of_named_store() -> dict[str, str]:
         from ..runtime.stores.postgresql.address import PostgreSQLAddress
 
         parsed = PostgreSQLAddress(address)
-    except (ConfigError, ImportError):  # Only a process that opens the store needs its driver and a valid address.
+    except ConfigError, ImportError:  # Only a process that opens the store needs its driver and a valid address.
         return {}
     name = parsed.driver["database"]
     servers = [_DEFAULT_HOST if place is None else f"{place[0]}:{place[1]}" for place in parsed.places]

@@ -6,7 +6,7 @@ import asyncio
 import functools
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, Any, ParamSpec
+from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
 from django.db import connection, connections
@@ -27,7 +27,6 @@ from ._database import SCHEMA, named_store
 if TYPE_CHECKING:
     from ..runtime.jobs.stored_job import StoredJob
 
-P = ParamSpec("P")
 
 _WITHOUT_TRANSACTION = (
     "To enqueue after the commit instead, give the job expose=True, and call ringcast.connect().enqueue(job, …) from "
@@ -35,7 +34,7 @@ _WITHOUT_TRANSACTION = (
 )
 
 
-def send(job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
+def send[**P](job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P.kwargs) -> str:
     """Enqueue a job in the current transaction of Django's default database, and return the job's id.
 
     The job runs if and only if the transaction commits. Outside ``atomic``, it is committed at once. No node is

@@ -55,11 +55,6 @@ def replace_set_in_asyncio(replacement: Callable[..., set[Any]]) -> None:
     tasks.set = replacement
 
 
-def mark_for_asyncio(function: Any) -> None:
-    """Make `asyncio.iscoroutinefunction` accept a plain function, on Python 3.11, which has no public way."""
-    function._is_coroutine = vars(asyncio.coroutines)["_is_coroutine"]
-
-
 def shadow_method(loop: asyncio.AbstractEventLoop, name: str, replacement: Callable[..., Any]) -> None:
     """Replace a method for one loop only, until `unshadow_method`."""
     vars(loop)[name] = replacement

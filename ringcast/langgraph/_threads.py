@@ -193,7 +193,7 @@ async def with_open_calls_closed(graph: Any, config: RunnableConfig, input: Any)
         added: list[Any] = [*cast("Any", new)] if isinstance(new, list) else [new]
         try:
             given = convert_to_messages(added)
-        except (NotImplementedError, ValueError):  # such as an `Overwrite`
+        except NotImplementedError, ValueError:  # such as an `Overwrite`
             continue
         if any(isinstance(message, RemoveMessage | ToolMessage) for message in given):
             continue  # the application repairs the thread itself

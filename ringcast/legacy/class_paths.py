@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
-
-F = TypeVar("F", bound=Callable[..., object])
 
 _STORE_CLASSES = ("Claim", "Claimed", "Outcome", "PromptStore", "Reply", "Store", "Told", "Write", "Written")
 
@@ -44,7 +41,7 @@ names, so whoever deletes them must rename them on arrival for one more release.
 """
 
 
-def pickled_as_part_of(module: str) -> Callable[[F], F]:
+def pickled_as_part_of[F: Callable[..., object]](module: str) -> Callable[[F], F]:
     """Return a decorator that keeps a moved function's name in pickles, so that the release before can load them."""
     assert module in FORMER_MODULES, "the function would otherwise travel by value"
 

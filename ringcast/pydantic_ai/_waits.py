@@ -113,7 +113,7 @@ def _calls_to_answer(ask: Any) -> list[str] | None:
         capabilities: list[Any] = []
         ctx.root_capability.apply(capabilities.append)
         handlers = sum(capability._handles_deferred_tool_calls(ctx) for capability in capabilities)
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         return None
     if may_return_calls or handlers > 1:
         return None

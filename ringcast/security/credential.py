@@ -102,7 +102,7 @@ class Credential:
             return cls._from_blocks(blocks)
         except HandshakeRefused as error:
             raise ConfigError(f"{what} is not a credential ({error}); `ringcast secret issue` makes one") from error
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             found = [label for label, _, _ in blocks]
         # Raise outside the handler to avoid chaining: the parser's error may quote the private key.
         count = f"{found.count('CERTIFICATE')} certificates and {found.count('PRIVATE KEY')} keys found"

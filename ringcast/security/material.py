@@ -239,7 +239,7 @@ class Certificates:
             x509.load_pem_x509_certificates(authorities)
             first = x509.load_pem_x509_certificates(chain)[0]
             keys = {fingerprint(load_pem_private_key(private, None).public_key()), fingerprint(first.public_key())}
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             first = None
             keys = set[bytes]()
         if first is None:  # outside the handler to avoid chaining: the parser's error may quote the private key

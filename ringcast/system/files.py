@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 if sys.platform == "win32":
     from .win32 import close_handle, create_file, lock_far_byte, unlock_far_byte, winapi
@@ -34,13 +34,12 @@ __all__ = [
     "write_at",
 ]
 
-T = TypeVar("T")
 
 _PAUSES = (0.001, 0.004, 0.015, 0.03, 0.05, 0.1, 0.3, 0.5)
 """Seconds between the tries of `_retrying`."""
 
 
-def _retrying(action: Callable[[], T]) -> T:
+def _retrying[T](action: Callable[[], T]) -> T:
     """Try again for a second on Windows, which refuses while a reader or a virus scanner has the file open."""
     if sys.platform == "win32":
         for pause in _PAUSES:

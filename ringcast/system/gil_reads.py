@@ -22,7 +22,7 @@ def _c_library() -> Any:
         import ctypes  # slow to import, and needed only under a CPU limit
 
         return ctypes.PyDLL(None)
-    except (ImportError, OSError, TypeError):  # Windows raises the last.
+    except ImportError, OSError, TypeError:  # Windows raises the last.
         return None
 
 

@@ -10,11 +10,9 @@ import asyncio
 import ipaddress
 import socket
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from .own_threads import run_in_own_thread
-
-ProtocolT = TypeVar("ProtocolT", bound=asyncio.BaseProtocol)
 
 AddressInfo = tuple[int, int, int, str, tuple[Any, ...]]
 """One answer of `socket.getaddrinfo`."""
@@ -39,7 +37,7 @@ async def resolve(host: str, port: int, **options: int) -> Sequence[AddressInfo]
     return await loop.getaddrinfo(host, port, **options)
 
 
-async def create_connection(
+async def create_connection[ProtocolT: asyncio.BaseProtocol](
     protocol_factory: Callable[[], ProtocolT], host: str, port: int, **options: Any
 ) -> tuple[asyncio.Transport, ProtocolT]:
     """Like the loop's ``create_connection``."""

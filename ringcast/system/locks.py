@@ -71,7 +71,7 @@ def lock_byte(descriptor: int, offset: int) -> bool:
             _take(descriptor, offset)
         else:
             fcntl.lockf(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, 1, offset)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return False
     return True
 

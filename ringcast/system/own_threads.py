@@ -14,20 +14,16 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import Executor, Future
 from functools import partial
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-def run_in_own_thread(function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
+def run_in_own_thread[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> asyncio.Future[T]:
     """Start a blocking call at once, and return the future of its result. Cancelling that does not stop the call."""
     # This goes through the loop, so that a simulated one can run the call without a thread.
     return asyncio.get_running_loop().run_in_executor(_ThreadPerCall(), partial(function, *args, **kwargs))
 
 
 class _ThreadPerCall(Executor):
-    def submit(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         future: Future[T] = Future()
         future.set_running_or_notify_cancel()
 

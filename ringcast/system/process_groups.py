@@ -43,7 +43,7 @@ def has_living_members(groups: Collection[int]) -> bool:
         return False
     try:
         return any(int(group) in groups and not state.startswith(b"Z") for _, state, _, group in _processes())
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return False
 
 
@@ -63,7 +63,7 @@ def resident_bytes(pid: int) -> int | None:
                 return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
         command = ["/bin/ps", "-o", "rss=", "-p", str(pid)]
         return 1024 * int(subprocess.check_output(command, stdin=subprocess.DEVNULL, timeout=_PS_SECONDS))
-    except (OSError, ValueError, IndexError, subprocess.SubprocessError):
+    except OSError, ValueError, IndexError, subprocess.SubprocessError:
         return None
 
 
@@ -88,7 +88,7 @@ def groups_below(worker: int) -> set[int]:
             if not state.startswith(b"Z"):
                 groups[int(number)] = int(group)
                 children.setdefault(int(parent), []).append(int(number))
-    except (OSError, ValueError, subprocess.SubprocessError):
+    except OSError, ValueError, subprocess.SubprocessError:
         return {worker}
     family = [pid for pid, group in groups.items() if group == worker]
     for pid in family:  # grows while it is read

@@ -70,6 +70,6 @@ def allow_descriptors(count: int) -> bool:
         if soft != resource.RLIM_INFINITY and count >= soft:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (2 * soft, hard))
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 return False
     return True

@@ -99,7 +99,7 @@ def _can_be_middleware(function: Any) -> bool:
     """Return whether something takes two arguments and may return an awaitable. Callable objects are trusted to."""
     try:
         inspect.signature(function).bind(None, None)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     if inspect.isasyncgenfunction(function) or inspect.isclass(function):
         return False

@@ -18,7 +18,6 @@ from ringcast._timing.clock import unix_time
 
 from ..activation.context.conditions import Condition, evaluate_condition
 from ..durable.rows.printable import printable
-from ..durable.workflows.actor_host import ErrorT, TurnT
 from ..durable.workflows.history.records import StepRecord, StepStatus, StoredRun, step_id
 from ..durable.workflows.history.unsaved_steps import UnsavedSteps
 from ..durable.workflows.lifecycle.cell_host import is_turn_method
@@ -28,10 +27,11 @@ from ..durable.workflows.steps.workflow_api import WorkflowApi
 from .declared_types import result_problems
 
 if TYPE_CHECKING:
-    from ringcast.errors import Certainty
+    from ringcast.errors import CallError, Certainty
 
     from ...actors.messages import Message
     from ...actors.step_policy import StepPolicy
+    from ...actors.turn import Turn
     from ..activation.messages.envelope import Envelope
     from ..durable.workflows.replay.execution import Execution
     from ..durable.workflows.replay.run_host import Change, DeviationKind, ExecutionProgress, LookAheadState
@@ -126,10 +126,10 @@ class InertActorHost:
     def is_turn_method(self, function: object) -> bool:
         return is_turn_method(self._cell.actor_class.actor, self.instance, function)
 
-    def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
+    def error[ErrorT: CallError](self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
         return kind(text, certainty=certainty, actor=self.name, method=handler.name, node=self.node_id)
 
-    def new_turn(self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
+    def new_turn[TurnT: Turn](self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
         return kind(self._cell, 0, envelope, *fields)
 
     def conditions(self) -> Any:

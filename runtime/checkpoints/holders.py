@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ringcast._timing.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from ..activation.host_services import HostServices
     from ..routing.node_calls import NodeCalls
 
-R = TypeVar("R")
 
 _TRANSIENT_ERRORS = (Unreachable, CallTimeout)
 
@@ -56,7 +55,7 @@ class CheckpointHolders:
         """End the retries of all calls. A fenced activation's claim must not reach the cluster that the node joins."""
         self._fences += 1
 
-    async def call(self, holder: Identity, request: rpc.RpcRequest[R]) -> R | None:
+    async def call[R](self, holder: Identity, request: rpc.RpcRequest[R]) -> R | None:
         """Return a holder's answer, or None once it is removed or this node is fenced. Raise if it refuses."""
         fences = self._fences
         return await self._calls.repeat(
@@ -66,7 +65,9 @@ class CheckpointHolders:
             despite=_TRANSIENT_ERRORS,
         )
 
-    async def call_all(self, request: rpc.RpcRequest[R], on_wait: Callable[[str], None] = lambda node: None) -> list[R]:
+    async def call_all[R](
+        self, request: rpc.RpcRequest[R], on_wait: Callable[[str], None] = lambda node: None
+    ) -> list[R]:
         """Return the answers of the other holders, including those that join meanwhile. No answer may be None.
 
         `on_wait` is called with the id of each holder before its answer is awaited.
@@ -101,7 +102,7 @@ class CheckpointHolders:
                 answers.append(outcome)
         return answers
 
-    async def _call_once(self, holder: Identity, request: rpc.RpcRequest[R]) -> R | None:
+    async def _call_once[R](self, holder: Identity, request: rpc.RpcRequest[R]) -> R | None:
         node, _ = holder
         if not self._calls.peers.is_up(node):
             await self._calls.call(node, rpc.LOAD(), seconds=CONNECT_TIMEOUT)  # connects, and gives nothing away

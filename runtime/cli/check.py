@@ -143,7 +143,7 @@ def failing_check() -> Generator[None]:
         raise CheckFailed(f"the check needs room for a copy of the store in $TMPDIR: {error}") from None
     except KeyboardInterrupt:
         raise CheckFailed("the check was interrupted before it had a result; run it again") from None
-    except (Exception, SystemExit, asyncio.CancelledError):  # such as from the function that makes the node
+    except Exception, SystemExit, asyncio.CancelledError:  # such as from the function that makes the node
         raise CheckFailed(on_lines(f"the check has failed:\n{traceback.format_exc().rstrip()}")) from None
 
 

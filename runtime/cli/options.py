@@ -8,7 +8,7 @@ import functools
 import math
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 import click
 from click.core import ParameterSource
@@ -27,8 +27,6 @@ from ..logs.printable import as_json, on_lines
 from ..logs.setup import set_up_logs
 from .inquiry import Inquiry, NoAnswerError
 
-P = ParamSpec("P")
-R = TypeVar("R")
 Option = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 
@@ -127,12 +125,12 @@ class ByteCount(click.IntRange):
         return super().convert(value, param, ctx)
 
 
-def query_options(command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
+def query_options[**P, R](command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
     """Add ``--node`` and the other shared options to a command, which receives them as `QueryOptions`."""
     return NODE(cluster_options(command))
 
 
-def cluster_options(command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
+def cluster_options[**P, R](command: Callable[Concatenate[QueryOptions, P], R]) -> Callable[..., R]:
     """Add the shared options except ``--node`` to a command, which receives them as `QueryOptions`."""
 
     @functools.wraps(command)
@@ -188,7 +186,7 @@ def named_sources(seeds: Sequence[str], dns: str | None) -> list[Source]:
     return sources if dns is None else [*sources, Dns(*split_address(dns))]
 
 
-def run(inquiry: Coroutine[Any, Any, R]) -> R:
+def run[R](inquiry: Coroutine[Any, Any, R]) -> R:
     """Run a cluster query on a new event loop and return its result.
 
     Raises:

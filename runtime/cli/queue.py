@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -16,8 +16,6 @@ from ..reports.wording import counted
 from .inquiry import Answer, answered, unanswered
 from .options import QueryOptions, print_json, query_options, raised_as, run
 from .tables import print_line, print_unanswered, show
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 IDS_AT_ONCE = 256
 """The ids in one request."""
@@ -36,12 +34,12 @@ def _checked_name(context: click.Context, option: click.Parameter, name: str) ->
         return checked_name("queue", name)
 
 
-def _one_queue(command: F) -> F:
+def _one_queue[F: Callable[..., Any]](command: F) -> F:
     memory = click.option("--memory", is_flag=True, help="Use the queue that was opened with durable=False.")
     return click.argument("name", callback=_checked_name)(memory(command))
 
 
-def _some_items(command: F) -> F:
+def _some_items[F: Callable[..., Any]](command: F) -> F:
     every = click.option("--all", "every", is_flag=True, help="Select all failed items in the queue.")
     return click.argument("ids", nargs=-1, metavar="[ID]...")(every(command))
 

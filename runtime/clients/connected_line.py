@@ -20,7 +20,7 @@ import weakref
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, MutableMapping
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
-from typing import Any, Generic, NoReturn, ParamSpec, TypeVar, cast
+from typing import Any, NoReturn, cast
 
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, NodeStopped, Unreachable
 from ringcast.interpreter.event_loop import running_loop
@@ -34,11 +34,6 @@ from ...actors.verbs import message_parts, tell
 from ...discovery.threads import LoopThread
 from ..routing.batches import BatchReader
 from .client import Client
-
-F = TypeVar("F", bound=Callable[..., object])
-P = ParamSpec("P")
-R = TypeVar("R")
-V = TypeVar("V")
 
 HANDLES_KEPT = 256
 """The queues and topics whose handles are reused. A view may open its queue anew for each request."""
@@ -79,7 +74,7 @@ class ConnectedLine:
         # As with `ref`, the result must not belong to the connection's event loop, which a fork replaces.
         return None if found is None else _through(self.model, found)
 
-    def call(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+    def call[**P, R](self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
         handle = getattr(method, "__self__", None)
         if handle is not None and not isinstance(handle, ActorRef) and (recipe := self._recipe_of(handle)):
             session = self._current()
@@ -87,12 +82,12 @@ class ConnectedLine:
         bind = _binder(method, "call", streams=False)
         return self._current().run(lambda client: bind(client)(*args, **kwargs))
 
-    def start(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
+    def start[**P, R](self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> RunHandle[R]:
         bind = _binder(method, "start", streams=False)
         run = self._current().run(lambda client: start(bind(client), *args, **kwargs))
         return run._through(message_parts(method, "start")[0])
 
-    def tell(self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+    def tell[**P](self, method: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
         bind = _binder(method, "tell", streams=False)
 
         async def send(client: Client) -> None:
@@ -104,22 +99,22 @@ class ConnectedLine:
     def check_sendable(self, method: object) -> None:
         pass
 
-    def stream(
+    def stream[**P, R](
         self, method: Callable[P, AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
-    ) -> Generator[R, None, None]:
+    ) -> Generator[R]:
         bind = _binder(method, "stream", streams=True)
         return self._items(lambda client: bind(client)(*args, **kwargs), copy_context(), is_query=False)
 
-    def find(self, index: Index[R, V], equal: object, **options: Any) -> Generator[Found[R, V], None, None]:
+    def find[R, V](self, index: Index[R, V], equal: object, **options: Any) -> Generator[Found[R, V]]:
         self.model.find(index, equal, **options)  # checks the arguments, and sends nothing
         return self._items(lambda client: client.find(index, equal, **options), copy_context(), is_query=True)
 
     def query(self, name: str, /, *args: object, **kwargs: object) -> Any:
         return self._current().run(lambda client: getattr(client, name)(*args, **kwargs))
 
-    def _items(
+    def _items[R](
         self, begin: Callable[[Client], AsyncIterator[R]], context: Context, *, is_query: bool
-    ) -> Generator[R, None, None]:
+    ) -> Generator[R]:
         session = self._current()
         reader = _Reader(begin, is_query=is_query)
         try:
@@ -184,7 +179,7 @@ def _new_handle(
     return handle
 
 
-def _binder(method: F, function_name: str, *, streams: bool) -> Callable[[Client], F]:
+def _binder[F: Callable[..., object]](method: F, function_name: str, *, streams: bool) -> Callable[[Client], F]:
     """Return a function that gives the same method of the same actor, for calls through a client.
 
     Raises:
@@ -209,7 +204,7 @@ def _through(client: Client, ref: ActorRef) -> ActorRef:
     return type(ref)(client._router, ref._type_name, ref._key, ref._node, ref._options)
 
 
-class _Reader(Generic[R]):
+class _Reader[R]:
     """One stream, on the session's thread."""
 
     def __init__(self, begin: Callable[[Client], AsyncIterator[R]], *, is_query: bool) -> None:
@@ -269,7 +264,7 @@ class _Session:
 
     # ---- on the callers' threads ---------------------------------------------------------------------
 
-    def run(self, work: Callable[[Client], Awaitable[R]], context: Context | None = None) -> R:
+    def run[R](self, work: Callable[[Client], Awaitable[R]], context: Context | None = None) -> R:
         """Await ``work(client)`` on the session's thread, in `context` or a copy of this one, and return the result."""
         blocked = running_loop()
         if blocked is self._thread.loop:
@@ -320,7 +315,7 @@ class _Session:
 
     # ---- on the session's thread ---------------------------------------------------------------------
 
-    def method_of(self, handle: object, recipe: Callable[[Client], object], method: F) -> F:
+    def method_of[F: Callable[..., object]](self, handle: object, recipe: Callable[[Client], object], method: F) -> F:
         """Return the same method of the connected client's handle to the same shared object."""
         assert self._client is not None, "work begins when the client is connected"
         if handle not in self._handles:

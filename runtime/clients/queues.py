@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreachable
 
@@ -14,13 +14,12 @@ if TYPE_CHECKING:
     from ...actors.keys import ActorKey
     from ..routing.router import Router
 
-T = TypeVar("T")
 
 ENDPOINTS = 32
 """The most endpoints of one client for one queue. Each runs one put at a time, and concurrent puts share a write."""
 
 
-class ClientQueue(QueueWriter[T]):
+class ClientQueue[T](QueueWriter[T]):
     """The result of `Client.queue`."""
 
     def __init__(self, router: Router, name: str, of: Any) -> None:

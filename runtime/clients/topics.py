@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, NotAllowed, Unreachable
@@ -23,7 +23,6 @@ from ..flow.inbox import BufferedInbox, let_readers_run, room_in
 if TYPE_CHECKING:
     from ..routing.router import Router
 
-T = TypeVar("T")
 
 RETRY = 0.2
 """Seconds between attempts to subscribe again."""
@@ -34,7 +33,7 @@ SILENCE = 5.0
 _SUBSCRIBE = Message(TOPIC_ENDPOINT, "subscribe", None, True, HandlerOptions(read_only=True))
 
 
-class ClientTopic(Topic[T]):
+class ClientTopic[T](Topic[T]):
     """The result of `Client.topic`. The node that exposes the topic decides whether it is kept."""
 
     def __init__(
@@ -82,7 +81,7 @@ def not_exposed(name: str) -> NotAllowed:
     return NotAllowed(f"topic {name!r:.220} is not exposed to clients: `node.topic(…, expose=True)` opens it")
 
 
-class ClientInbox(BufferedInbox[T]):
+class ClientInbox[T](BufferedInbox[T]):
     """A client's subscription, which continues on another node when its own is lost."""
 
     def __init__(self, topic: ClientTopic[T], buffer: int, when_full: WhenFull, cursor: str | None) -> None:

@@ -30,7 +30,7 @@ def restore_messages(error: BaseException, text: str) -> bool:
         return False
     try:
         messages = ast.literal_eval(text)
-    except (SyntaxError, ValueError, TypeError, RecursionError, MemoryError):  # It was cut off, or is a subclass's.
+    except SyntaxError, ValueError, TypeError, RecursionError, MemoryError:  # It was cut off, or is a subclass's.
         return False
     cls.__init__(error, messages)  # Not the constructor of a subclass, which a peer must be unable to call.
     return True

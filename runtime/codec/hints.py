@@ -7,6 +7,7 @@ import enum
 import sys
 import typing
 import weakref
+from annotationlib import Format, get_annotations
 from collections.abc import Iterable, Iterator
 from types import SimpleNamespace
 from typing import Any, cast
@@ -91,18 +92,11 @@ def hints_of(owner: Any) -> dict[str, Any]:
     """Return the hints of a function, or a class's own, without those that name something that is not imported."""
     while hasattr(owner, "__wrapped__"):
         owner = owner.__wrapped__
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format, get_annotations
-
-        written = get_annotations(owner, format=Format.FORWARDREF)
-    else:
-        written = (
-            vars(owner).get("__annotations__") if isinstance(owner, type) else getattr(owner, "__annotations__", None)
-        )
+    written = get_annotations(owner, format=Format.FORWARDREF)
     module = getattr(sys.modules.get(owner.__module__), "__dict__", {})
     inner = {name: it for name, it in vars(owner).items() if isinstance(it, type)} if isinstance(owner, type) else {}
     hints: dict[str, Any] = {}
-    for name, hint in cast("dict[str, Any]", written if isinstance(written, dict) else {}).items():
+    for name, hint in written.items():
         with contextlib.suppress(Exception):  # a hint is an expression, which can raise anything
             hints |= typing.get_type_hints(SimpleNamespace(__annotations__={name: hint}), module, inner)
     return hints

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ringcast.errors import CodecError
 
 from ...actors.named import definition
 from ...actors.naming import NAME_MAX
 from .extensions import OF_TYPE
-
-T = TypeVar("T")
 
 _NATIVE = frozenset({*OF_TYPE, type(None), bool, float, bytes, bytearray, memoryview, list, dict})
 
@@ -39,7 +37,7 @@ _by_class: dict[type, Registration] = {}
 _by_name: dict[str, Registration] = {}
 
 
-def register(cls: type[T], *, name: str, dump: Callable[[T], Any], load: Callable[[Any], T]) -> None:
+def register[T](cls: type[T], *, name: str, dump: Callable[[T], Any], load: Callable[[Any], T]) -> None:
     """Register a custom type, so that it can be used in arguments, results, state and items without pickle.
 
     Call this at import time, in every process that sends, receives or stores the type::

@@ -65,7 +65,9 @@ class KeptRecord(NamedTuple):
         """Return whether the record still refers to the very same objects."""
         containers, referents, named, names, _, _ = self
         now = memory.referents(*containers)
-        return len(now) == len(referents) and all(map(is_, now, referents)) and tuple(chain(*named)) == names
+        return (
+            len(now) == len(referents) and all(map(is_, now, referents, strict=True)) and tuple(chain(*named)) == names
+        )
 
 
 NEVER_KEPT = KeptRecord((), (), (), (), -1, None)
@@ -133,7 +135,7 @@ class ReusingCodec(Codec):
         """Return whether a record's bytes fit the note that was taken after them, as they do unless a thread ran."""
         try:
             packed_again = self._plain_codec._encode(record)
-        except (CodecError, RuntimeError, TypeError, ValueError):  # it has changed, or is changing right now
+        except CodecError, RuntimeError, TypeError, ValueError:  # it has changed, or is changing right now
             return False
         return packed_again == noted.extension and noted.is_unchanged()
 

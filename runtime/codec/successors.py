@@ -8,13 +8,11 @@ have no such identity, and inherit nothing.
 from __future__ import annotations
 
 import copy
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from .record_kind import RecordKind
 from .records import kind_of
 from .unknown_fields import carry, has_any_been_carried, unknown_fields
-
-T = TypeVar("T")
 
 
 class Carried:
@@ -35,7 +33,7 @@ class Carried:
     def __bool__(self) -> bool:
         return bool(self._fields or self._inner)
 
-    def onto(self, value: T) -> T:
+    def onto[T](self, value: T) -> T:
         """Return `value` with these fields. It is not changed: whatever lacks any is copied, with the path to it.
 
         A place that `value` does not have is forgotten, since a record which is put there later replaces nothing.

@@ -37,14 +37,14 @@ async def due_handlers(store: NodeStore, actor_class: HostedClass, keys: list[An
     try:
         index_store = await store.index_store_for(actor_class.actor)
         rows = await index_store.read_rows(list(key_of_row), "")
-    except (ConfigError, StoreError):  # A custom store need not be able to read a row without a claim.
+    except ConfigError, StoreError:  # A custom store need not be able to read a row without a claim.
         return handlers
 
     async def examine(some_rows: list[Row]) -> None:
         for row in some_rows:
             try:
                 work = await _planned_work(store, row)
-            except (CodecError, StoreError, TypeError, ValueError):
+            except CodecError, StoreError, TypeError, ValueError:
                 continue  # The activation reports what is wrong with the row.
             if work:
                 _, handlers[key_of_row[row.id]] = min(work)

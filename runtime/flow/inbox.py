@@ -10,7 +10,7 @@ import sys
 from abc import abstractmethod
 from collections import deque
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from ringcast.errors import NOT_SENT, CodecError, MailboxFull
 from ringcast.logger import get_logger
@@ -18,13 +18,11 @@ from ringcast.logger import get_logger
 from ...actors.topics import Inbox, Topic, WhenFull
 from .wakeup import Signal
 
-T = TypeVar("T")
-
 GRACE_TICKS = 8
 """Iterations of the event loop within which the reader of a full inbox must take a message, or count as slow."""
 
 
-class BufferedInbox(Inbox[T]):
+class BufferedInbox[T](Inbox[T]):
     """An inbox that is filled with `put`."""
 
     def __init__(self, topic: Topic[T], buffer: int, when_full: WhenFull) -> None:

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import math
-from typing import TypeVar
 
 from ringcast.errors import NOT_SENT, CallError, MailboxFull
 
-E = TypeVar("E", bound=CallError)
 
-
-def early(error: E, left: float) -> E:
+def early[E: CallError](error: E, left: float) -> E:
     """Return the refusal of a call that had `left` seconds, marked so that `retry` does not lose that time."""
     if 0 < left < math.inf:
         error.retry_after = left

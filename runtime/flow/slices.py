@@ -11,13 +11,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Generator, Iterator
-from typing import Final, TypeVar
+from typing import Final
 
 from ringcast._timing.clock import monotonic
 
-T = TypeVar("T")
-
-SlicedWork = Generator[int, None, None]
+SlicedWork = Generator[int]
 
 BUDGET: Final = 1500
 """The cost of the longest slice. One unit is roughly a microsecond."""
@@ -54,7 +52,7 @@ async def run_to_end(work: SlicedWork) -> None:
         budget = min(max(SHORT, int((monotonic() - paused) * 1e6 / 2)), BUDGET)
 
 
-def consume(snapshot: list[T]) -> Iterator[T]:
+def consume[T](snapshot: list[T]) -> Iterator[T]:
     """Yield a list's items in order while emptying it, so that they are not all freed in the work's last slice."""
     snapshot.reverse()
     while snapshot:

@@ -16,13 +16,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Hashable
 from time import thread_time
-from typing import TypeVar
 from weakref import WeakValueDictionary
 
 from ringcast._timing.clock import monotonic
 from ringcast.interpreter.memory import collections_since_full
-
-T = TypeVar("T")
 
 LONG = 0.001
 """Steps longer than this many seconds are charged at the quota's own share."""
@@ -72,7 +69,7 @@ class TimeQuota:
         """Return whether the quota has fully recovered."""
         return self._paid_until <= now
 
-    def charge(self, work: Callable[..., T], *args: object, is_ordinary: bool = False) -> T:
+    def charge[T](self, work: Callable[..., T], *args: object, is_ordinary: bool = False) -> T:
         """Return ``work(*args)``, and charge its time, also if it raises."""
         young = collections_since_full()
         began = monotonic()

@@ -12,17 +12,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from .in_flight import LIGHT, SMALL_BATCH
-
-RouteT = TypeVar("RouteT")
 
 FEW: Final = 16
 """Messages that one actor may have on loan."""
 
 
-class Trickle(Generic[RouteT]):
+class Trickle[RouteT]:
     """The credit lent for messages to one peer, by route."""
 
     def __init__(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 
@@ -14,8 +14,6 @@ from ..reports.errors import BlockedError, NoAnswerError
 from ..reports.overview import Overview, build_overview
 from .vitals import Vitals
 
-T = TypeVar("T")
-
 BLOCKED = 0.6
 """A loop whose heartbeat is this many seconds late is not waited for. A request then takes less than a second."""
 LIMIT = 5.0
@@ -23,7 +21,7 @@ LIMIT = 5.0
 POLL = 0.1
 
 
-async def on_loop(vitals: Vitals, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def on_loop[T](vitals: Vitals, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run `work` on the actors' loop, and return its result.
 
     Raises:

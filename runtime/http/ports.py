@@ -85,7 +85,7 @@ def reserved(host: str, port: int, cluster: str) -> Iterator[None]:
         except BlockingIOError:
             why = "the port is in use by workers of another cluster; give another port"
             raise ConfigError(f"cannot serve HTTP on {join_address(host, port)}: {why}") from None
-        except (OSError, ConfigError):
+        except OSError, ConfigError:
             pass
         yield
 

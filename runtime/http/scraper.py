@@ -10,7 +10,7 @@ import contextvars
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ringcast.system.own_threads import run_in_own_thread
 from ringcast.version import __version__
@@ -37,8 +37,6 @@ from .series import (
 )
 from .server import THREAD
 from .vitals import Vitals
-
-T = TypeVar("T")
 
 WORKER_TIMEOUT = 0.5
 
@@ -115,7 +113,7 @@ async def _application() -> list[Family]:
     return await run_in_own_thread(contextvars.copy_context().run, application_families)
 
 
-async def _of_worker(
+async def _of_worker[T](
     vitals: Vitals, node: str, request: rpc.RpcRequest[Sequence[object]], shape: type[list[T]]
 ) -> list[T]:
     try:

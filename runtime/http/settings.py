@@ -19,7 +19,7 @@ def parse_address(address: str) -> tuple[str, int]:
     """Return the host and the port, or raise `ConfigError`."""
     try:
         return split_address(address)
-    except (ValueError, TypeError, AttributeError):
+    except ValueError, TypeError, AttributeError:
         raise ConfigError(f'http={shown(address)}: it takes "host:port", such as "127.0.0.1:7480"') from None
 
 

@@ -7,12 +7,10 @@ generator in a later task, so the caller's next call would overtake the closing.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
-from typing import Any, NoReturn, TypeVar
-
-R = TypeVar("R")
+from typing import Any, NoReturn
 
 
-class IsolatedStream(AsyncGenerator[R, None]):
+class IsolatedStream[R](AsyncGenerator[R]):
     """The result of `Isolated.stream`."""
 
     def __init__(

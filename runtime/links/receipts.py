@@ -13,12 +13,11 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import Context
 from operator import itemgetter
-from typing import TypeAlias
 
 from ..transport.frames import CALL, LOST, TELL, TELL_X
 from .calls import BacklogMessage
 
-Tell: TypeAlias = bytes | BacklogMessage
+type Tell = bytes | BacklogMessage
 """A tell's frame, or a client's tell that this node forwards."""
 
 DELAY = 0.02

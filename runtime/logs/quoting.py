@@ -94,12 +94,8 @@ def print_traceback(out: TextIO, raised: Any) -> None:
 def _quote_texts(one: Any) -> None:
     """Escape the text of a `TracebackException` in place; the class has no hook for this."""
     change_message(one, on_lines)
-    if sys.version_info >= (3, 13):
-        one.exc_type_qualname = one.exc_type_qualname and on_one_line(one.exc_type_qualname)
-        one.exc_type_module = on_one_line(str(one.exc_type_module))
-    elif (kind := one.exc_type) is not None and not f"{kind.__module__}{kind.__qualname__}".isprintable():
-        base = SyntaxError if issubclass(kind, SyntaxError) else Exception
-        one.exc_type = type(on_one_line(kind.__qualname__), (base,), {"__module__": on_one_line(str(kind.__module__))})
+    one.exc_type_qualname = one.exc_type_qualname and on_one_line(one.exc_type_qualname)
+    one.exc_type_module = on_one_line(str(one.exc_type_module))
     notes: Any = one.__notes__
     if notes is not None:
         each = cast("list[object]", notes if isinstance(notes, list) else [notes])

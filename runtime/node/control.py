@@ -125,7 +125,7 @@ class Control:
             self.refused += 1
             self._requests.record_refusal(asker, who, str(error))
             writer.write(framed({"error": str(error)}))
-        except (TimeoutError, OSError, asyncio.IncompleteReadError):
+        except TimeoutError, OSError, asyncio.IncompleteReadError:
             writer.transport.abort()  # otherwise an unread response would stay buffered forever
         finally:
             self._answering -= 1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import heapq
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from ..supervision.spawn_state import require_spawn_state
 from ..supervision.trees.child_side import supervisor_of
@@ -20,12 +20,11 @@ if TYPE_CHECKING:
     from ..supervision.supervision import Supervision
     from .meter import Meter
 
-T = TypeVar("T")
 
 TURNS_LISTED = 5
 
 
-class Largest(Generic[T]):
+class Largest[T]:
     """Keeps the items with the highest scores. Of equal ones, the earlier stays."""
 
     def __init__(self, size: int) -> None:

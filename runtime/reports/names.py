@@ -88,7 +88,7 @@ def _literal(text: str) -> list[Any]:
     try:
         key = _evaluate(ast.parse(text, mode="eval").body)
         check_key(key)
-    except (SyntaxError, ValueError, TypeError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, TypeError, RecursionError, MemoryError:
         return []
     return [key]
 

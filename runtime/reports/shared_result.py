@@ -5,18 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ringcast._timing.cancellation import shielded
 from ringcast._timing.clock import monotonic
-
-T = TypeVar("T")
 
 KEPT = 1.0
 """Seconds for which a result is reused."""
 
 
-class SharedResult(Generic[T]):
+class SharedResult[T]:
     """Caches the result of an async function. A caller that gives up does not cancel the work."""
 
     def __init__(self, compute: Callable[[], Coroutine[Any, Any, T]]) -> None:

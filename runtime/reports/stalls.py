@@ -86,7 +86,7 @@ async def ask_watchdog(trust: Trust, address: str, node: str | None) -> BlockedE
             if trust.is_encrypted:
                 trust.peer(writer.get_extra_info("ssl_object"), WATCHDOG, node)
             report = json.loads(await reader.readline())
-    except (OSError, HandshakeRefused, ValueError, RecursionError):
+    except OSError, HandshakeRefused, ValueError, RecursionError:
         return None
     if not validator(StallReport)(report):
         return None

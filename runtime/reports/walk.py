@@ -8,11 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from itertools import islice
-from typing import TypeVar
 
 from ringcast._timing.clock import monotonic
-
-T = TypeVar("T")
 
 SLICE = 0.0005
 """Seconds of work after which a walk yields to the event loop."""
@@ -37,7 +34,7 @@ class Slices:
             now = monotonic()
             self._end = now + max(SLICE, LATE_SHARE * (now - paused) if now > self._late_at else 0.0)
 
-    async def over(self, items: Iterator[T]) -> AsyncIterator[list[T]]:
+    async def over[T](self, items: Iterator[T]) -> AsyncIterator[list[T]]:
         """Yield the items in batches, with pauses."""
         while batch := list(islice(items, BATCH)):
             yield batch

@@ -58,7 +58,7 @@ async def explain(cluster: ReportSource, name: str) -> Why:
             break
         try:
             path.append(await search.find(call["actor"], call["node"]))
-        except (NoAnswerError, ValueError):
+        except NoAnswerError, ValueError:
             path.append({**unknown(call["actor"]), "node": call["node"]})
     last = path[-1]
     missing = search.failed if last["state"] == "unknown" else {}

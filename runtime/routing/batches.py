@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from itertools import islice
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from ringcast.interpreter.memory import referents
 
 from ..activation.turns.streams import WINDOW
 from .streams import StreamReader
-
-T = TypeVar("T")
 
 BATCH_ITEMS = WINDOW // 2
 """The most items of one trip. With half a window, the handler is given room as often as by any other reader."""
@@ -26,7 +24,7 @@ _ENTRY_BYTES = 64
 _NUMBERS = frozenset({type(None), bool, int, float})
 
 
-class BatchReader(Generic[T]):
+class BatchReader[T]:
     """Takes several items of an async iterator at a time. An error comes after the items before it."""
 
     def __init__(self, items: AsyncIterator[T], *, is_query: bool) -> None:

@@ -72,9 +72,9 @@ class GoneReaders:
             request = rpc.AWAITED_CALLS([stream.number for stream in streams])
             try:
                 awaited = set(await self._node_calls.call(node, request))
-            except (Unreachable, CallTimeout):
+            except Unreachable, CallTimeout:
                 return False
-            except (RingcastError, TypeError):
+            except RingcastError, TypeError:
                 return True  # it will never say: one of the two is a limited node
         for stream in streams:
             if stream.number not in awaited:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallTimeout, NodeStopped
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from ..activation.messages.envelope import Envelope, ReplyTarget
     from .router import Router
 
-_LineKey: TypeAlias = tuple[TimeQuota, str]
+type _LineKey = tuple[TimeQuota, str]
 """A credential's quota, and the id of its gateway."""
 
 

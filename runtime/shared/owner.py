@@ -13,7 +13,7 @@ import contextvars
 import math
 import zlib
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from ...actors.ref import ActorRef
     from ...discovery.member import Member, View
 
-R = TypeVar("R", bound=Rules)
-S = TypeVar("S", bound=MemberState)
 
 SHARDS = 16
 """The number of owners for each kind of object. All members must agree on it."""
@@ -48,7 +46,7 @@ def shard_of(name: str) -> int:
     return zlib.crc32(name.encode()) % SHARDS
 
 
-class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
+class Owner[R: Rules](Actor, name="ringcast:Owner", idle_after=None):
     """The owner of one shard. Its key is the shard's number."""
 
     def __init__(self, service: type[OwnedService[Any]], rules: Callable[[int], R]) -> None:
@@ -145,7 +143,7 @@ class Owner(Actor, Generic[R], name="ringcast:Owner", idle_after=None):
         return await self._shared.node_calls.repeat(attempt, RETRY, wait=asyncio.sleep)
 
 
-class OwnerLink(Generic[S]):
+class OwnerLink[S: MemberState]:
     """Sends a member's requests to the owner of one shard, with one ask under way at a time."""
 
     def __init__(self, service: OwnedService[S], shard: int, state: S) -> None:
@@ -252,7 +250,7 @@ class OwnerLink(Generic[S]):
         return classes.owner_or_none(classes.named(self.ref._type_name), self.ref._key)
 
 
-class OwnedService(SharedObjectService, Generic[S]):
+class OwnedService[S: MemberState](SharedObjectService):
     """A service whose names have owners."""
 
     owner_class: ClassVar[str]

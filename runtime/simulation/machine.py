@@ -19,7 +19,7 @@ import socket
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from .disk import VirtualDisk
 from .loop import VirtualLoop
@@ -30,7 +30,6 @@ from .world import Timer, World
 if TYPE_CHECKING:
     import random
 
-T = TypeVar("T")
 
 FIRST_FREE_PORT = 32_768
 CLOSINGS_MAX = 20
@@ -367,7 +366,7 @@ class Process:
 
         self.app.call_soon_threadsafe(begun)
 
-    def spawn(self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
+    def spawn[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Future[T]:
         """Run a coroutine on the application's loop; return a future of the running loop."""
         answer: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         answer.add_done_callback(lambda _: _drop(work))

@@ -34,7 +34,7 @@ from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator,
 from contextvars import copy_context
 from dataclasses import dataclass
 from hashlib import sha256
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from ringcast.errors import ConfigError
 from ringcast.interpreter.memory import collect_garbage, pause_collections
@@ -55,8 +55,6 @@ from .machine import Clock, Machine, Process, ProcessGone, discard_tasks
 from .multicast import MulticastGroup, MulticastSource
 from .network import Network
 from .world import World
-
-T = TypeVar("T")
 
 SECRET = Secret((Key(sha256(b"simulated clusters").digest(), 1_700_000_000),)).render().encode()
 """The fixed secret of every simulated cluster; it protects nothing."""
@@ -242,7 +240,7 @@ class Simulation:
         """World time: seconds since the simulation began. Nodes see only their machine's clock."""
         return self.world.now
 
-    def run(self, story: Callable[[Simulation], Coroutine[Any, Any, T]], limit: float = LIMIT) -> T:
+    def run[T](self, story: Callable[[Simulation], Coroutine[Any, Any, T]], limit: float = LIMIT) -> T:
         """Run a story, then the observers' checks, and return the story's result.
 
         Args:
@@ -283,7 +281,7 @@ class Simulation:
             raise
         return result
 
-    async def _run_story(self, story: Callable[[Simulation], Coroutine[Any, Any, T]]) -> T:
+    async def _run_story[T](self, story: Callable[[Simulation], Coroutine[Any, Any, T]]) -> T:
         return await story(self)
 
     def _explain(self, error: BaseException) -> None:
@@ -453,7 +451,7 @@ class Simulation:
                 return name
         raise KeyError(node_id)
 
-    async def ask(self, name: str, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
+    async def ask[T](self, name: str, work: Callable[[Node], Coroutine[Any, Any, T]]) -> T:
         """Run `work` in a node's process and return its result.
 
         Raises:
@@ -673,6 +671,6 @@ def _silence() -> Iterator[None]:
         sys.unraisablehook = hook
 
 
-def simulate(story: Callable[[Simulation], Coroutine[Any, Any, T]], seeds: Sequence[int], **options: Any) -> list[T]:
+def simulate[T](story: Callable[[Simulation], Coroutine[Any, Any, T]], seeds: Sequence[int], **options: Any) -> list[T]:
     """Run a story once for each seed and return the results."""
     return [Simulation(seed, **options).run(story) for seed in seeds]

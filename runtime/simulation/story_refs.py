@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ...actors.messages import Message
 from ...actors.ref import ActorRef
@@ -17,8 +17,6 @@ from ...actors.verbs import tell
 from ..clients.client import Client
 from ..node.node import Node
 from .machine import Process
-
-T = TypeVar("T")
 
 _COLLECTIONS: dict[object, Callable[[list[Any]], Any]] = {list: list, tuple: tuple, set: set, frozenset: frozenset}
 
@@ -91,7 +89,7 @@ class ForwardingCaller:
         caller = self._node._classes.ref_by_name(ref._type_name, ref._key, ref._node)._caller  # a pool has its own
         return type(ref)(caller, ref._type_name, ref._key, ref._node, ref._options)
 
-    def wrap_refs(self, value: T) -> T:
+    def wrap_refs[T](self, value: T) -> T:
         """Return `value` with the node's refs replaced by forwarding refs."""
         return cast(T, self._wrapped(value))
 

@@ -8,7 +8,7 @@ it does every range in a store that lacks the method.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, Protocol, TypeAlias, cast
+from typing import NamedTuple, Protocol, cast
 
 from .opting_in import not_own
 
@@ -21,7 +21,7 @@ RANGE_ITEMS_MAX = 64
 RANGE_BYTES_MAX = 64 << 10
 """The most bytes that the values of a small range have together."""
 
-RangeItems: TypeAlias = list[tuple[str, bytes]] | None
+type RangeItems = list[tuple[str, bytes]] | None
 """All keys and values of a range, sorted by key, or None if the range was not read."""
 
 

@@ -8,7 +8,7 @@ import logging
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from types import TracebackType
-from typing import Any, ParamSpec, Self, TypeVar
+from typing import Any, Self
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
@@ -19,9 +19,6 @@ from .dispatch.blocking_map import BlockingMap
 from .dispatch.dispatcher import Dispatcher, refuse_on_loop
 from .dispatch.groups import Workers, make_group
 from .scheduling.records import Failed, Span, TaskOptions
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 TURN_SECONDS = 1.0
 """How long `shutdown` waits for a blocked event loop before it cancels futures."""
@@ -37,7 +34,7 @@ def innermost_executor() -> TaskExecutor | None:
     return next(reversed(own or list(entered)), None)
 
 
-class TaskFuture(concurrent.futures.Future[R]):
+class TaskFuture[R](concurrent.futures.Future[R]):
     """The future of one task. Its callbacks run on the node's event loop, and must not block."""
 
     def __init__(self, executor: TaskExecutor) -> None:
@@ -164,7 +161,7 @@ class TaskExecutor(concurrent.futures.Executor):
         """Whether an initializer has failed, under the name that the standard executors use."""
         return self._group is not None and self._group.failure is not None
 
-    def submit(self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]:
+    def submit[**P, R](self, fn: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs) -> TaskFuture[R]:
         """Submit a task. The arguments are serialized immediately, so later changes to them have no effect.
 
         Raises:
@@ -174,7 +171,7 @@ class TaskExecutor(concurrent.futures.Executor):
         """
         return self._submit(fn, args, kwargs, self._options_for(fn))
 
-    def _submit(
+    def _submit[R](
         self, fn: Callable[..., R], args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions
     ) -> TaskFuture[R]:
         self._require_open()
@@ -192,7 +189,7 @@ class TaskExecutor(concurrent.futures.Executor):
                 self._post(self._queue_inbox)
         return future
 
-    def map(
+    def map[R](
         self,
         fn: Callable[..., R],
         *iterables: Iterable[Any],
@@ -222,7 +219,7 @@ class TaskExecutor(concurrent.futures.Executor):
         routine.spreads = len(iterables) != 1
         return BlockingMap(self._dispatcher, routine, iterables, buffersize, self._maps).results(deadline)
 
-    def put(self, value: R) -> Kept[R]:
+    def put[R](self, value: R) -> Kept[R]:
         """Keep a value on the node, so that it is sent to each other node only once; see `Node.put`."""
         self._require_open()
         return self._dispatcher.packing.put(value)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from types import FunctionType
-from typing import Any, TypeVar, Unpack, cast, overload
+from typing import Any, Unpack, cast, overload
 
 from ringcast.errors import ConfigError
 
@@ -17,8 +17,6 @@ from ...actors.placement import Device, Labels, Local, Ring
 from ...actors.task_access import TaskKeywords as TaskKeywords
 from ..workers.callables import name_of, unwrapped
 from .scheduling.records import TaskOptions
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _are_errors(value: Any) -> bool:
@@ -74,9 +72,11 @@ _by_name: weakref.WeakValueDictionary[str, Callable[..., Any]] = weakref.WeakVal
 
 
 @overload
-def task(fn: F, /) -> F: ...
+def task[F: Callable[..., Any]](fn: F, /) -> F: ...
 @overload
-def task(*, expose: bool = False, keep: bool = False, **options: Unpack[TaskKeywords]) -> Callable[[F], F]: ...
+def task[F: Callable[..., Any]](
+    *, expose: bool = False, keep: bool = False, **options: Unpack[TaskKeywords]
+) -> Callable[[F], F]: ...
 def task(fn: Any = None, /, *, expose: bool = False, **options: Any) -> Any:
     """Declare a function as a task, and return it unchanged.
 

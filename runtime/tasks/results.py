@@ -6,17 +6,15 @@ import asyncio
 import weakref
 from collections import deque
 from collections.abc import AsyncIterable, Generator, Iterable
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.mapping import MapRun, length_of
 from .dispatch.progress import Progress
 from .scheduling.records import Failed, Routine
 
-R = TypeVar("R")
 
-
-class Results(Generic[R]):
+class Results[R]:
     """The results of a map: an async iterator, an awaitable that gives a list, and an async context manager.
 
     The remaining tasks are cancelled when the ``async with`` block ends, when `aclose` is called, when an ``await`` of

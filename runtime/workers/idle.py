@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, KeysView
-from typing import Generic, TypeVar
-
-W = TypeVar("W")
 
 IDLE_SECONDS = 60.0
 """How long an idle worker is kept."""
 
 
-class IdleWorkers(Generic[W]):
+class IdleWorkers[W]:
     """Keeps workers until they are taken, or have been idle for `IDLE_SECONDS`."""
 
     def __init__(self, end: Callable[[W], None]) -> None:

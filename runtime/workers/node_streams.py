@@ -89,6 +89,6 @@ def _write(data: bytes, *, is_error: bool) -> int:
             done += written
     except BlockingIOError:
         return done
-    except (OSError, ValueError):  # The stream is broken or closed.
+    except OSError, ValueError:  # The stream is broken or closed.
         return len(data)
     return done

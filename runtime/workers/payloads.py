@@ -10,11 +10,11 @@ An argument or a result is passed around as a *payload*, whose type says what it
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-Payload: TypeAlias = Any
+type Payload = Any
 
-Classes: TypeAlias = dict[type, tuple[int, bytes]]
+type Classes = dict[type, tuple[int, bytes]]
 """A cache of classes that have been pickled by value."""
 
 NUMBERS = frozenset({type(None), bool, int, float})

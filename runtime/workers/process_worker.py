@@ -242,7 +242,7 @@ class ProcessWorker:
             pickled = await self._reader.readexactly(self._length)
             self._length = None
             return pickle.loads(pickled), len(pickled)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             await asyncio.wait([self.ended], timeout=1.0)
             self.kill()  # in case a task has only closed the socket
             return Death(await shielded(self.ended)), 0

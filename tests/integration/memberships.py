@@ -10,7 +10,6 @@ import sys
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 from ringcast.discovery.features import HOLDS
 from ringcast.discovery.lease_gate import Gate
@@ -27,8 +26,6 @@ from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust
 from tests.members import LISTED
 from tests.servers import free_port
-
-T = TypeVar("T")
 
 ROOT = Path(__file__).resolve().parents[2]
 
@@ -117,7 +114,7 @@ class Recorder:
         self._collect(self.fences)((why, me))
         self.gate.passed()  # there are no actors to stop
 
-    def _collect(self, into: list[T]) -> Callable[[T], None]:
+    def _collect[T](self, into: list[T]) -> Callable[[T], None]:
         def add(item: T) -> None:
             into.append(item)
             self._changed.set()

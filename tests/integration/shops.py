@@ -96,7 +96,7 @@ class Shop:
         return document
 
     @asynccontextmanager
-    async def up(self, *arguments: str, **environment: str) -> AsyncGenerator[Up, None]:
+    async def up(self, *arguments: str, **environment: str) -> AsyncGenerator[Up]:
         environment = {"RINGCAST_LISTEN": "127.0.0.1:0", **environment}
         process = await self.start("up", self.module, "--json", *arguments, **environment)
         try:

@@ -253,7 +253,7 @@ def no_root_no_lan() -> Iterator[None]:
 
 
 @pytest.fixture
-def lan() -> Generator[Lan, None, None]:
+def lan() -> Generator[Lan]:
     servers.program("ip")
     if os.geteuid() != 0:
         pytest.skip("no network namespaces can be made here: it takes root")

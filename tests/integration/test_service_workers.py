@@ -52,7 +52,7 @@ async def add(key: str) -> dict[str, object]:
 
 
 @asynccontextmanager
-async def serving(folder: Path) -> AsyncGenerator[str, None]:
+async def serving(folder: Path) -> AsyncGenerator[str]:
     """Run the service with two workers; give its URL."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGCAST_")}
     arguments = ["--workers", "2", "--host", "127.0.0.1", "--port", "0", "--no-use-colors"]

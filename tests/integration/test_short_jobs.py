@@ -112,7 +112,7 @@ async def test_a_killed_node_loses_no_job_and_keeps_the_limit(store: str, tmp_pa
                 try:
                     await node.enqueue(burst_node.work.using(idempotency_key=str(number)), number)
                     break
-                except (CallError, StoreError):
+                except CallError, StoreError:
                     await asyncio.sleep(0.2)
 
     async def send_some() -> None:

@@ -78,7 +78,7 @@ class Run:
             source, target = random.sample(range(ACCOUNTS), 2)
             try:
                 number = await using(self.node.ref(Account, source), timeout=3.0).transfer(target, random.randrange(99))
-            except (CallError, StoreError):
+            except CallError, StoreError:
                 self.unanswered += 1
                 await asyncio.sleep(0.1)
             else:

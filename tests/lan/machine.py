@@ -50,7 +50,7 @@ async def main(file: Path, bench: str) -> None:
         async def answers(call: Any) -> bool:
             try:
                 await asyncio.wait_for(call(), 0.5)
-            except (RingcastError, LookupError, TimeoutError):
+            except RingcastError, LookupError, TimeoutError:
                 return False
             return True
 

@@ -13,15 +13,13 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import asyncpg
 
 from tests.large.size import ApplicationSize
 from tests.released.check import CHECKOUT
 from tests.servers import free_port
-
-T = TypeVar("T")
 
 PATIENCE = 120.0
 """Seconds for anything that takes a moment on an idle machine."""
@@ -34,7 +32,7 @@ IDLE_STATEMENTS = 12
 _STATEMENTS = "SELECT coalesce(sum(calls), 0) FROM pg_stat_statements WHERE query NOT LIKE '%pg_stat_statements%'"
 
 
-def eventually(look: Callable[[], T], what: str) -> T:
+def eventually[T](look: Callable[[], T], what: str) -> T:
     """Return the first true result."""
     deadline = time.monotonic() + PATIENCE
     while not (found := look()):

@@ -90,7 +90,7 @@ def fits(expected: str, printed: str) -> bool:
 
 
 @contextmanager
-def session(folder: Path) -> Generator["Session", None, None]:
+def session(folder: Path) -> Generator[Session]:
     made = Session(folder)
     try:
         yield made
@@ -165,7 +165,7 @@ def plain_database() -> Iterator[str]:
 
 
 @contextmanager
-def hosted_database(example: str, folder: Path) -> Generator[dict[str, str], None, None]:
+def hosted_database(example: str, folder: Path) -> Generator[dict[str, str]]:
     """Run PostgreSQL behind a pooler that insists on TLS. Yield its variables, with the parameters of `example`."""
     cert, key = folder / "host.pem", folder / "host.key"
     request = shlex.split("req -x509 -newkey rsa:2048 -noenc -subj /CN=db -addext subjectAltName=IP:127.0.0.1")

@@ -33,7 +33,7 @@ def private(module: str, name: str) -> Any:
     for place in (module, *candidates):
         try:
             return getattr(__import__(place, fromlist=[name]), name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             continue
     return stand_in(f"the private name {module}.{name}, which is gone")
 

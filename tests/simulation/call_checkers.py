@@ -9,15 +9,12 @@ Registers   register histories are linearizable (`history`)
 from __future__ import annotations
 
 from collections.abc import Awaitable
-from typing import TypeVar
 
 from ringcast.errors import RingcastError
 from ringcast.runtime.simulation.checks.checkers import Checker
 from ringcast.runtime.simulation.machine import ProcessGone
 from ringcast.runtime.simulation.world import World
 from tests.simulation.history import Operation, is_linearizable
-
-T = TypeVar("T")
 
 
 class Outcomes(Checker):
@@ -42,14 +39,14 @@ class Outcomes(Checker):
         self.lost = 0
         self.latest = ""
 
-    async def of(self, what: str, call: Awaitable[T]) -> T | None:
+    async def of[T](self, what: str, call: Awaitable[T]) -> T | None:
         """Await a call; return None if it has failed."""
         try:
             return await self.or_error(what, call)
-        except (ProcessGone, RingcastError):
+        except ProcessGone, RingcastError:
             return None
 
-    async def or_error(self, what: str, call: Awaitable[T]) -> T:
+    async def or_error[T](self, what: str, call: Awaitable[T]) -> T:
         """Await a call, record its outcome, and pass on its result or exception."""
         self._number += 1
         number, begun = self._number, self._world.now

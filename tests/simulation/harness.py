@@ -243,7 +243,7 @@ class Harness:
         except CallError as error:
             if error.certainty is not NOT_SENT:
                 self.registers.called(key, None, Operation(begun, math.inf, method, arguments, UNKNOWN))
-        except (ProcessGone, RingcastError):
+        except ProcessGone, RingcastError:
             self.registers.called(key, None, Operation(begun, math.inf, method, arguments, UNKNOWN))
         else:
             self.registers.called(key, activation, Operation(begun, sim.now, method, arguments, answer))

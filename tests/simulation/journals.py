@@ -156,7 +156,7 @@ class DurableHarness(Harness):
 
         try:
             place = await self.sim.ask(name, apply)
-        except (ProcessGone, RingcastError):
+        except ProcessGone, RingcastError:
             return
         self.acknowledged.acknowledged(key, operation, place)
 

@@ -10,17 +10,14 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ringcast.runtime.shared.locks.limiter_rules import Allowance, LimiterRules, LimiterState
 from ringcast.runtime.shared.locks.lock_rules import LockRules, LockState, Ticket
 from ringcast.runtime.shared.roll_call import MemberState, Rules
 
-R = TypeVar("R", bound=Rules)
-S = TypeVar("S", bound=MemberState)
 
-
-class World(ABC, Generic[R, S]):
+class World[R: Rules, S: MemberState](ABC):
     def __init__(self, seed: int, rules: Callable[[int], R], state: Callable[[], S]) -> None:
         self.rng = random.Random(seed)
         self._rules, self._new_state = rules, state
@@ -40,7 +37,7 @@ class World(ABC, Generic[R, S]):
     def work(self, node: str) -> None:
         """Take one step of the application on a node that has a lease."""
 
-    def lose(self, node: str) -> None:
+    def lose(self, node: str) -> None:  # noqa: B027 - most worlds have nothing to end
         """End what needs the node's lease."""
 
     def clock(self, node: str) -> float:

@@ -107,7 +107,7 @@ def is_found(told: Callable[[int], object]) -> bool:
     for seed in range(TRIES):
         try:
             told(seed)
-        except (AssertionError, ConfigError):  # a torn record is refused
+        except AssertionError, ConfigError:  # a torn record is refused
             return True
     return False
 

@@ -9,15 +9,12 @@ import random
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import aclosing, asynccontextmanager
-from typing import TypeVar
 
 import pytest
 
 from examples.stream_consumer.meters import Batch, Log, Meter, Reader
 from ringcast import DurableActor, Every, Node, provided, tell
 from ringcast.testing import Cluster, cluster, run, simulated
-
-T = TypeVar("T")
 
 VALID_KEYS = {b"pump": "pump", b"fan": "fan", b"\xff" * 200: r"\xff" * 200, b"a\0": "a\0", "é".encode(): "é"}
 INVALID_KEYS = [b"", b"long" * 300]
@@ -40,7 +37,7 @@ class ListLog:
             offset = events[-1][0] + self._random.choice([1, 1, 5]) if events else 0
             events.append((offset, key, value))
 
-    async def read(self, partition: str, after: int) -> AsyncGenerator[Batch, None]:
+    async def read(self, partition: str, after: int) -> AsyncGenerator[Batch]:
         while True:
             unread = [event for event in self.partitions[partition] if event[0] > after]
             if batch := unread[: self._random.randint(1, 20)]:
@@ -59,7 +56,7 @@ async def consuming(log: ListLog, partitions: Iterable[str] = ("p",), nodes: int
         yield c
 
 
-async def drain(c: Cluster, queue: str, of: type[T]) -> list[T]:
+async def drain[T](c: Cluster, queue: str, of: type[T]) -> list[T]:
     """Take a queue's items, until none has come for some seconds."""
 
     async def take_all(node: Node) -> list[T]:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeAlias, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._error_phrases import KEY_REUSED
 from ringcast._timing.clock import monotonic
@@ -51,7 +51,7 @@ OTHER_ARGUMENTS = (
 _ENTRY_OVERHEAD = 1000
 """Estimated bytes of overhead per cached reply: its key and its bookkeeping."""
 
-ReplyCache: TypeAlias = "OrderedDict[tuple[str, str], IdempotentCall]"
+type ReplyCache = OrderedDict[tuple[str, str], IdempotentCall]
 """The keyed calls of one activation by handler name and idempotency key, oldest reply first."""
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
-from typing import Literal, TypeAlias
+from typing import Literal
 
 from .envelope import Envelope, key_of
 
@@ -91,4 +91,4 @@ class KeyedQueue:
         return envelope
 
 
-Queue: TypeAlias = "deque[Envelope] | KeyedQueue"
+type Queue = deque[Envelope] | KeyedQueue

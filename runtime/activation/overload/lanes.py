@@ -17,12 +17,10 @@ import math
 from collections import OrderedDict
 from collections.abc import Hashable
 from itertools import chain, islice
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from ...flow.overload import Line
 from .rounds import ROUND_SECONDS
-
-T = TypeVar("T")
 
 TIMEOUT_RATIO_MAX: Final = 3.5
 """The longest timeout in a lane is at most this many times the shortest."""
@@ -31,7 +29,7 @@ SLICE: Final = "slice"
 """`Line` keeps its measurements by handler. All slices of a lane are measured together, under this name."""
 
 
-class TurnLane(Generic[T]):
+class TurnLane[T]:
     """The actors that wait with similarly urgent work. `now` is in monotonic seconds.
 
     Attributes:
@@ -86,7 +84,7 @@ class TurnLane(Generic[T]):
             self._was_busy = False
 
 
-class TurnLanes(Generic[T]):
+class TurnLanes[T]:
     """The lanes of one node.
 
     Attributes:

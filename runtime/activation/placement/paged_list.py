@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import chain
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 PAGE = 64
 """Items per page. A removal searches one page."""
 
 
-class PagedList(Generic[T]):
+class PagedList[T]:
     """Items in the order of their addition."""
 
     __slots__ = ("_closed", "_open")

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Coroutine
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 
@@ -20,10 +20,8 @@ from .handler_tasks import adopt
 if TYPE_CHECKING:
     from ..cell import Cell
 
-T = TypeVar("T")
 
-
-def create_supervised(cell: Cell, coroutine: Coroutine[Any, Any, T], name: str | None) -> asyncio.Task[T]:
+def create_supervised[T](cell: Cell, coroutine: Coroutine[Any, Any, T], name: str | None) -> asyncio.Task[T]:
     """Start a task that ends with the activation in `cell`, and fails the actor if it raises.
 
     Raises:

@@ -115,7 +115,7 @@ async def stream_turn(cell: Cell, envelope: Envelope, run: Callable[[Envelope], 
                 del windows[reply_to]
 
 
-async def serve_stream(cell: Cell, envelope: Envelope, items: AsyncGenerator[object, None]) -> None:
+async def serve_stream(cell: Cell, envelope: Envelope, items: AsyncGenerator[object]) -> None:
     """Send what a streaming handler yields, as fast as the reader makes room. It runs within `stream_turn`."""
     reply_to = envelope.reply_to
     number = envelope.number

@@ -5,14 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast._timing.clock import monotonic
 
 if TYPE_CHECKING:
     from ...stores import Head, IndexStore, RemovingStore, Store
 
-T = TypeVar("T")
 
 IDLE_SHARE = 2.0
 """The pause after each piece of a chore, as a multiple of its duration."""
@@ -24,7 +23,7 @@ FIRST_ITEMS, ITEMS = 4, 256
 """The items in the first page of a row, which may reach into large items behind the range, and in the largest."""
 
 
-class Scan(Generic[T]):
+class Scan[T]:
     """An async iterator over pages, which may be empty. Begun again after an error, it repeats the page that failed.
 
     Attributes:

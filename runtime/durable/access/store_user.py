@@ -111,7 +111,7 @@ class StoreUser:
             fields |= {"tags": tuple(fields["tags"]), "members": frozenset[str]()}
             fields |= {"is_exclusive": False, "is_of_project": False}
             return cls(**{name: fields[name] for name in cls.__slots__})
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             return cls("?", "?", (), NOBODY)
 
     def for_rows_of(self, actor: str, *, is_store_named: bool, members: frozenset[str] = frozenset()) -> StoreUser:

@@ -5,9 +5,6 @@ from __future__ import annotations
 import math
 from collections import Counter, OrderedDict
 from collections.abc import Hashable, Iterable, Iterator
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 LOAD_MAX = 128
 """The load at which a class's work is held. It is enough to fill the store's batches and to keep a pool busy."""
@@ -169,7 +166,7 @@ class ConnectWindow:
             self.size = max(self.size - 1, 0)
 
 
-class FairQueue(Generic[T]):
+class FairQueue[T]:
     """A queue that serves its groups round-robin, and the items of each group in order."""
 
     def __init__(self) -> None:

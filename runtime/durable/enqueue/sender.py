@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
@@ -20,7 +20,6 @@ from .messages import prefix_for
 if TYPE_CHECKING:
     from ...codec.codec import Codec
 
-T = TypeVar("T")
 
 _MISSING_TABLE = "42P01", "3F000"
 """PostgreSQL's codes for an unknown table, and an unknown schema."""
@@ -71,7 +70,7 @@ def require_connection(given: object) -> ApplicationConnection:
     return connection
 
 
-def run_blocking(work: Coroutine[Any, Any, T]) -> T:
+def run_blocking[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that uses only a blocking `ApplicationConnection`, and so never suspends."""
     try:
         work.send(None)

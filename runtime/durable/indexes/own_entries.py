@@ -64,7 +64,7 @@ class OwnEntries(TurnParticipant):
         write, self._saved = entries.repair(row, is_starting=True)
         try:
             await store.write(write)
-        except (StaleActivation, VersionConflict):
+        except StaleActivation, VersionConflict:
             return None
         return replace(claimed, ver=claimed.ver + 1, payload=split_head(write.payload)[0])
 

@@ -137,7 +137,7 @@ class OrphanedMessages:
             async with asyncio.timeout(PEER_TIMEOUT):
                 active: list[str] = await self._store.call(node, rpc.SENDERS(rows))
                 return active
-        except (RingcastError, TimeoutError):
+        except RingcastError, TimeoutError:
             return [row for row in rows if self._may_run_on(node, _Sender.of_row(row))]
 
     def _may_run_on(self, node: str, sender: _Sender) -> bool:
@@ -252,7 +252,7 @@ class OrphanedMessages:
                 async for _, page in ReminderPages(paged.prefix).stored(self._store.item_store(), row):
                     reminders += codec.unpack_stored(page, for_migration=True)
             return min((Reminder.from_parts(parts).due for parts in reminders), default=None)
-        except (CodecError, TypeError, ValueError):
+        except CodecError, TypeError, ValueError:
             return AT_ONCE  # The row stays due until code that can read it has activated the actor.
 
 

@@ -7,17 +7,17 @@ only handlers that opt in are reached, and their arguments are validated against
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from ....actors.messages import Message
 
 if TYPE_CHECKING:
     from ...activation.placement.hosted_classes import HostedClass
 
-Arguments: TypeAlias = tuple[tuple[Any, ...], dict[str, Any]]
+type Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 """The positional and the keyword arguments of a call."""
 
-JsonReader: TypeAlias = Callable[[Message, bytes], Arguments]
+type JsonReader = Callable[[Message, bytes], Arguments]
 """Validates a JSON object against a handler's parameters, and raises if it does not fit."""
 
 

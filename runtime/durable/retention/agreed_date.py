@@ -105,7 +105,7 @@ class AgreedDate:
             try:
                 async with asyncio.timeout(TIMEOUT):
                     offsets[name] = await read_clock() - boot_time()
-            except (TimeoutError, Unreachable, NodeStopped, StoreError):
+            except TimeoutError, Unreachable, NodeStopped, StoreError:
                 # Its last answer still counts. A server that never answered may forbid the request, and has no vote.
                 if name != _STORE or name in self._offsets:
                     offsets[name] = self._offsets.get(name)

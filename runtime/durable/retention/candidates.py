@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Generic, NamedTuple, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import NamedTuple
 
 ATTEMPTS_MAX = 8
 """How often the collector tries to remove a candidate before it leaves it to the next walk."""
 
 
-class Candidate(NamedTuple, Generic[V]):
+class Candidate[V](NamedTuple):
     """The details of a row or a receipt, the monotonic time of the next attempt, and the attempts left."""
 
     value: V
@@ -20,7 +17,7 @@ class Candidate(NamedTuple, Generic[V]):
     attempts_left: int
 
 
-class Candidates(Generic[K, V]):
+class Candidates[K, V]:
     """Candidates by key, oldest first. Forgetting one is harmless, because a walk finds it again."""
 
     def __init__(self, delay: float) -> None:

@@ -92,7 +92,7 @@ class ChildEntry(TurnParticipant):
         key = _entry_key(path, cell.row.name)
         try:
             found = await cell.store.index_store().find_items(CHILDREN, [key])
-        except (ConfigError, StoreError):
+        except ConfigError, StoreError:
             return  # The actor must also work in a store that cannot keep items.
         cell.join(cls(cell, key, is_listed=bool(found)))
 

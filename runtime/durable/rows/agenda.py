@@ -10,9 +10,6 @@ import heapq
 import itertools
 import math
 from collections.abc import Container
-from typing import TypeVar
-
-K = TypeVar("K")
 
 _Entry = tuple[float, int]
 """A time, and a sequence number that keeps equal times in order."""
@@ -23,7 +20,7 @@ SCANNED_MAX = 8
 """The most keys for which an agenda needs no heap, because it looks at all of them."""
 
 
-class Agenda(dict[K, _Entry]):
+class Agenda[K](dict[K, _Entry]):
     """Maps each key to its entry. Change it only with the methods below.
 
     A removed entry stays in the heap until it comes first or such entries are the majority. It does not keep its key.

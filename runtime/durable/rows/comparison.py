@@ -39,7 +39,7 @@ async def encodes_to(value: object, encoded: bytes, pack: Callable[[object], byt
             if offset >= pause_at:
                 pause_at = offset + SLICE_BYTES
                 await asyncio.sleep(0)
-    except (CodecError, RuntimeError):  # A dict that is resized during a pause raises `RuntimeError`.
+    except CodecError, RuntimeError:  # A dict that is resized during a pause raises `RuntimeError`.
         return False
     return offset == len(encoded)
 

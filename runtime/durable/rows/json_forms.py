@@ -161,7 +161,7 @@ def _encode_if_clean(data: object) -> bytes | None:
     """
     try:
         encoded: bytes = sys.modules["pydantic_core"].to_json(data, inf_nan_mode="null")
-    except (ValueError, TypeError):  # a lone surrogate, or a version of pydantic without that argument
+    except ValueError, TypeError:  # a lone surrogate, or a version of pydantic without that argument
         return None
     has_nul = b"\\u0000" in encoded
     may_have_huge_integer = len(encoded) > _DIGITS_MAX and _TOO_MANY_ZEROS in encoded.translate(_DIGITS_AS_ZEROS)

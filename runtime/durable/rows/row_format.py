@@ -235,7 +235,7 @@ class RowFormat:
         """Return whether ``pack(state) == packed``, without blocking the loop."""
         try:
             content = self._form.content(state)
-        except (CodecError, TypeError):
+        except CodecError, TypeError:
             return False
         return await encodes_to([FORMAT, content, _EMPTY_LIST], packed, self._codec.pack)
 

@@ -67,7 +67,7 @@ def actor_of_row(id: str) -> tuple[str, Any] | None:
     try:
         class_name, key = json.loads(id)
         return str(class_name), _key_from_json(key)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
 
 
@@ -75,7 +75,7 @@ def class_of_row(id: str) -> str:
     """Return a row's class name, even if its key cannot be recovered. A malformed name is returned whole."""
     try:
         return str(json.loads(id)[0])
-    except (TypeError, ValueError, LookupError):
+    except TypeError, ValueError, LookupError:
         return id
 
 

@@ -18,7 +18,7 @@ import contextlib
 import functools
 import weakref
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgpack
 
@@ -36,7 +36,6 @@ from .value_bytes import class_name_in, read_schema, stamp_in, with_class_name, 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
 
-T = TypeVar("T")
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
@@ -230,7 +229,7 @@ class ValueFormat:
         schema, _ = read_schema(packed)
         return schema > self.schema
 
-    def successor(self, old: object, new: T) -> T:
+    def successor[T](self, old: object, new: T) -> T:
         """Return `new` with those fields of `old` that only newer code knows; see `codec.successors`."""
         return Carried(old).onto(new)
 

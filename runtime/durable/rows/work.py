@@ -45,7 +45,7 @@ def work_in(payload: bytes | None, unpack: Callable[[bytes], Any] | None = None)
         work = Work.NONE if head is None else _work_in_head(head)
         if state is not None and _may_have_reminders(state, unpack):
             work |= Work.REMINDERS
-    except (CodecError, TypeError, ValueError, LookupError):
+    except CodecError, TypeError, ValueError, LookupError:
         return Work.ANY
     return work
 

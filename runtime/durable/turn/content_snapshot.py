@@ -152,7 +152,7 @@ class ContentSnapshot:
             return True
         try:
             lengths, parts = self._read()
-            if lengths != self._lengths or not all(map(is_same, parts, self._parts)):
+            if lengths != self._lengths or not all(map(is_same, parts, self._parts, strict=False)):
                 return False
             return all(_shape_and_bytes(array) == before for array, before in self._arrays)
         except Exception:

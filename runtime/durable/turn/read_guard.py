@@ -83,7 +83,7 @@ class ReadGuard:
             return True
         try:
             had_cached_values = state.row_format.remove_cached_since(actor.state, partial(state.decoded, snapshot))
-        except (StoreError, CodecError, TypeError):  # The snapshot does not decode. Undoing the change reports that.
+        except StoreError, CodecError, TypeError:  # The snapshot does not decode. Undoing the change reports that.
             return True
         return not had_cached_values or state.snapshot() != snapshot
 

@@ -10,7 +10,7 @@ import asyncio
 import random
 from collections.abc import Awaitable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import CallError, Certainty
 
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
     from ...activation.messages.envelope import Envelope
     from ..access.node_store import NodeStore
     from ..reminders.alarms import Alarms
-
-ErrorT = TypeVar("ErrorT", bound=CallError)
-TurnT = TypeVar("TurnT", bound=Turn)
 
 
 class ActorHost(Protocol):
@@ -93,7 +90,7 @@ class ActorHost(Protocol):
         """Return whether `function` is a method of this actor that must run as a turn, because it may use the state."""
         ...
 
-    def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
+    def error[ErrorT: CallError](self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
         """Return an error that names this actor, one of its handlers and its node."""
         ...
 
@@ -138,7 +135,7 @@ class ActorHost(Protocol):
         """Call a handler through the node's middleware."""
         ...
 
-    def new_turn(self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
+    def new_turn[TurnT: Turn](self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
         """Return a `Turn` of this actor with a fresh number. It only labels code, and excludes no other turn."""
         ...
 

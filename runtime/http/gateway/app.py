@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
@@ -31,8 +31,6 @@ from .openapi import describe
 from .problems import INTERNAL, Errors, Problem, check_errors, problem_of, problem_of_status
 from .server_stop import watch_server
 from .uploads import Upload, Uploads
-
-T = TypeVar("T")
 
 _DOCS = ("docs", "docs/")
 
@@ -221,7 +219,7 @@ class _Exchange:
             raise Problem(422, "A POST takes its arguments as a JSON object in the body, not in the query.")
         return await self._request.body()
 
-    async def _call(self, who: Any, actor: ActorName, calling: Coroutine[Any, Any, T]) -> T:
+    async def _call[T](self, who: Any, actor: ActorName, calling: Coroutine[Any, Any, T]) -> T:
         """Await a call, and give it up if the gateway's hook refuses it while it waits."""
         call = asyncio.create_task(calling)
         try:

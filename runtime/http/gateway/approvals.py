@@ -49,7 +49,7 @@ async def respond(run: RunHandle[Any], operation: RunVerb, request: Request) -> 
         raise Problem(413, f"The value of an answer may take {APPROVAL_BYTES_MAX:,} bytes.")
     try:
         value = json.loads(as_utf8(body).decode()) if body else None
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Problem(422, "The body is the value of the answer as JSON, or is empty.") from None
     asked = request.query_params.get("asked")
     if asked is not None and not re.fullmatch(r"[0-9]{1,20}(\.[0-9]{1,20})?", asked):

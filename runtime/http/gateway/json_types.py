@@ -13,7 +13,7 @@ import dataclasses
 from base64 import b64encode
 from collections.abc import Callable
 from functools import cache, cached_property, partial
-from typing import Any, Literal, TypeVar, cast
+from typing import Any, Literal, cast
 
 import typing_extensions
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter
@@ -30,7 +30,6 @@ from pydantic_core import (
 
 from .foreign_types import ForeignType, foreign_type
 
-T = TypeVar("T")
 Schema = dict[str, Any]
 Mode = Literal["validation", "serialization"]
 
@@ -168,7 +167,7 @@ def _rewritten(part: Any, change: Callable[[Schema, bool], Schema], is_in_model:
     return change(copied, is_in_model)
 
 
-def _compiled(cls: Callable[..., T], core: Any) -> T:
+def _compiled[T](cls: Callable[..., T], core: Any) -> T:
     try:
         return cls(core, _CORE_CONFIG, _use_prebuilt=False)  # or models would use the schemas that they were built with
     except TypeError:  # an older pydantic

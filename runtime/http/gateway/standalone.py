@@ -44,7 +44,7 @@ class GatewayServer(uvicorn.Server):
         self.should_exit = self._gateway.is_closing = True
 
     @contextlib.contextmanager
-    def capture_signals(self) -> Generator[None, None, None]:
+    def capture_signals(self) -> Generator[None]:
         """Leave signals to the caller. Uvicorn would raise them again before the node has left its cluster."""
         yield
 

@@ -50,5 +50,5 @@ class ResultStreams:
         # Otherwise the stream ends without an item, and the handle asks the next activation.
 
 
-async def _only(item: object) -> AsyncGenerator[object, None]:
+async def _only(item: object) -> AsyncGenerator[object]:
     yield item

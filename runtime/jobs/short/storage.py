@@ -95,7 +95,7 @@ class ShortJobStorage:
             encoded = RunAdmission(cell, _NO_RUNS).encode_call(call)
             group, priority = group_and_priority(concurrency, self._handler.function, call.args, kwargs)
             digests = None if key is None else forms_of(cell.host.codec.digest([list(call.args), kwargs]))
-        except (RingcastError, TypeError):
+        except RingcastError, TypeError:
             return None
 
         now = cell.host.wall_clock.now()
@@ -185,7 +185,7 @@ class ShortJobStorage:
             return None
         try:
             claimed = await self._store.claim(cell.actor_class.actor, cell.row.name, view.lineage, view.number)
-        except (StoreError, ConfigError):  # The actor's claim reports it.
+        except StoreError, ConfigError:  # The actor's claim reports it.
             return None
         if claimed is not None:
             self.version = claimed.ver

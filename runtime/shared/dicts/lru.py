@@ -5,12 +5,9 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, TypeVar
-
-K = TypeVar("K")
 
 
-class Lru(Generic[K]):
+class Lru[K]:
     """Evicts the least recently used values."""
 
     def __init__(self, on_removed: Callable[[K], object] | None = None) -> None:

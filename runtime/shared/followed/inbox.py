@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from ....actors.actor import ActorType
     from ...durable.rows.value_format import ValueFormat
     from ..shared import Shared
-
-T = TypeVar("T")
 
 
 def open_list_inbox(shared: Shared, ref: object, declared: object, after: object, last: object) -> Inbox[Any]:
@@ -51,7 +49,7 @@ def open_list_inbox(shared: Shared, ref: object, declared: object, after: object
     return ListInbox[Any](shared, actor, target._key, followed, place, last)
 
 
-class ListInbox(Inbox[T]):
+class ListInbox[T](Inbox[T]):
     """Yields the items of a list from the node's feed. Waiting for an item may be cancelled without losing it."""
 
     # These are set when the inbox is entered.

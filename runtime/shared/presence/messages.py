@@ -15,15 +15,13 @@ The owner's notices:
 
 from __future__ import annotations
 
-from typing import TypeAlias
-
 CHANGE = "change"
 WATCH = "watch"
 UNWATCH = "unwatch"
 ALL = "all"
 VERDICTS = "verdicts"
 
-Changes: TypeAlias = dict[str, bytes | None]
+type Changes = dict[str, bytes | None]
 """Encoded values by the ids of their entries. None removes an entry."""
 
 VALUE_BYTES_MAX = 4096

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar, Token
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from ....actors.keys import ActorKey
     from ..shared import Shared
 
-T = TypeVar("T")
 
 AT_ONCE_MAX = 1_000_000
 """The most concurrent handlers of one `serve`. Each is a task from the start, so this many take gigabytes."""
@@ -34,7 +33,7 @@ _try_numbers: ContextVar[Mapping[str, int]] = ContextVar("try_numbers", default=
 """The number of the current try of the item that is being handled, by the name of its queue."""
 
 
-class QueueHandle(Handle, Queue[T]):
+class QueueHandle[T](Handle, Queue[T]):
     """A queue as one node uses it. It has only options; all handles of a queue share the node's session."""
 
     def __init__(
@@ -276,7 +275,7 @@ def failed_item_id(failed: FailedItem[Any] | str) -> str:
     return id
 
 
-class _TakeBlock(Generic[T]):
+class _TakeBlock[T]:
     """The context manager of `Queue.take`, which holds one item for the duration of its block."""
 
     def __init__(self, queue: QueueHandle[T]) -> None:

@@ -124,7 +124,7 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
         self._changed()
 
     @handler(read_only=True)
-    async def subscribe(self, buffer: int, cursor: str | None) -> AsyncGenerator[list[Any], None]:
+    async def subscribe(self, buffer: int, cursor: str | None) -> AsyncGenerator[list[Any]]:
         """Yield the publishers' positions and streams, and then batches until this node leaves.
 
         A batch has the packed messages, the number newly missed, the changed positions (None if they are further than
@@ -142,7 +142,7 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
                 if self._cell.life.is_ending:
                     return
 
-    async def _live(self, inbox: EndpointInbox) -> AsyncGenerator[list[Any], None]:
+    async def _live(self, inbox: EndpointInbox) -> AsyncGenerator[list[Any]]:
         async with inbox:
             told = dict(inbox.hub.positions)
             missed = 0
@@ -181,7 +181,7 @@ class TopicEndpoint(Actor, name=TOPIC_ENDPOINT, expose=True, idle_after=2.0):
                 inbox.skip(error)
         return messages
 
-    async def _kept(self, inbox: Inbox[Any]) -> AsyncGenerator[list[Any], None]:
+    async def _kept(self, inbox: Inbox[Any]) -> AsyncGenerator[list[Any]]:
         async def following(number: int) -> Any:
             while self._confirmed < number:
                 await self._changed.wait()

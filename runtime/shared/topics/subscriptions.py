@@ -421,7 +421,7 @@ def _annotated_type(cell: Cell, method: str) -> Any:
     """Return the type of a handler's parameter. It stands in for a topic's type that has no importable name."""
     try:
         hints = get_type_hints(cell.actor_class.actor.messages[method].function)
-    except (NameError, TypeError):
+    except NameError, TypeError:
         return object
     kinds = (hint for name, hint in hints.items() if name != "return")
     return next((hint for hint in kinds if isinstance(hint, type) or get_origin(hint) in (Union, UnionType)), object)

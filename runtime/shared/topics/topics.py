@@ -7,7 +7,7 @@ import math
 from collections.abc import Callable
 from functools import partial
 from itertools import accumulate, pairwise
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ringcast._timing.clock import boot_time, monotonic
 from ringcast.errors import NOT_SENT, CallTimeout, CodecError, ConfigError, MailboxFull
@@ -27,8 +27,6 @@ from .hub import Hub
 from .kept_names import KeptNames, last_kept
 from .publisher import BATCH_BYTES, Publisher
 from .rules import TopicRules, TopicState
-
-T = TypeVar("T")
 
 IDLE = 60.0
 """Seconds without a message after which a node stops following the subscribers of a topic."""
@@ -306,7 +304,7 @@ class Topics(OwnedService[TopicState]):
         return rows
 
 
-class LiveInbox(BufferedInbox[T]):
+class LiveInbox[T](BufferedInbox[T]):
     """An inbox on a node."""
 
     def __init__(self, topic: LiveTopic[T], buffer: int, when_full: WhenFull, *, needs_streams: bool = False) -> None:
@@ -325,7 +323,7 @@ class LiveInbox(BufferedInbox[T]):
             self._topics.detach(self)
 
 
-class LiveTopic(Topic[T]):
+class LiveTopic[T](Topic[T]):
     """A topic that delivers to its current subscribers only."""
 
     def __init__(self, shared: Shared, name: str, of: Any) -> None:

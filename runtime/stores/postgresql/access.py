@@ -99,5 +99,5 @@ async def _look_up(connection: Any, query: str, *parts: object) -> list[Any]:
     try:
         async with connection.transaction():  # or a savepoint, so that an error leaves the caller's transaction usable
             return cast("list[Any]", await connection.fetch(query, *parts))
-    except (_asyncpg.SyntaxOrAccessError, _asyncpg.FeatureNotSupportedError):
+    except _asyncpg.SyntaxOrAccessError, _asyncpg.FeatureNotSupportedError:
         return []

@@ -42,7 +42,7 @@ async def should_use_lz4(connection: Any) -> bool:
     """Return whether the server has lz4 and no standby, and no method is set for it, the database or the role."""
     try:
         return bool(await connection.fetchval(f"SELECT ({_IS_AVAILABLE_AND_UNSET}) AND NOT ({_HAS_STANDBY})"))
-    except (_asyncpg.SyntaxOrAccessError, _asyncpg.FeatureNotSupportedError):
+    except _asyncpg.SyntaxOrAccessError, _asyncpg.FeatureNotSupportedError:
         return False  # the role may not read the settings, or the server is only PostgreSQL-compatible
 
 

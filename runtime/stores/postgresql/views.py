@@ -78,9 +78,9 @@ async def create_view(connection: Any, store: str, name: str, prefix: str) -> st
             if parsing:
                 await connection.execute(_BRIEFLY + parsing)
             await create(connection, store, [view], statement)
-    except (_asyncpg.DuplicateTableError, _asyncpg.UniqueViolationError):
+    except _asyncpg.DuplicateTableError, _asyncpg.UniqueViolationError:
         pass  # another node was first
-    except (_asyncpg.LockNotAvailableError, _asyncpg.QueryCanceledError):  # trying again at once would hold saves up
+    except _asyncpg.LockNotAvailableError, _asyncpg.QueryCanceledError:  # trying again at once would hold saves up
         return "something, such as VACUUM or a long query, keeps the table of items from getting a column just now"
     except _asyncpg.InsufficientPrivilegeError:
         closing = f"REVOKE ALL ON {view} FROM {visitors};\n" if visitors else ""
@@ -113,7 +113,7 @@ async def _index(connection: Any, schema: str) -> str:
         await connection.execute(_BRIEFLY + _INDEX.format(how="", schema=schema))
     except _asyncpg.UniqueViolationError:
         pass  # another node was first
-    except (_asyncpg.InsufficientPrivilegeError, _asyncpg.LockNotAvailableError, _asyncpg.QueryCanceledError):
+    except _asyncpg.InsufficientPrivilegeError, _asyncpg.LockNotAvailableError, _asyncpg.QueryCanceledError:
         index = _INDEX.format(how="CONCURRENTLY ", schema=schema)
         return f"SQL views are slow beside many other items, until the owner of the tables runs: {index}"
     return ""

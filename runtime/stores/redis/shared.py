@@ -10,14 +10,12 @@ import asyncio
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from typing import Any, TypeVar
+from typing import Any
 
 from ringcast._timing.cancellation import heeding_cancellation
 from ringcast._timing.clock import keep_real_time
 
 from .pool import FairPool
-
-T = TypeVar("T")
 
 
 class _Line(FairPool):
@@ -71,7 +69,7 @@ class _Thread:
         self.thread.join()
 
 
-async def _result_in_turn(result: Future[T]) -> T:
+async def _result_in_turn[T](result: Future[T]) -> T:
     """Return the result of a command, after the callers of earlier commands on this loop have got theirs."""
     reply = asyncio.wrap_future(result)
     if reply.done():
@@ -93,7 +91,7 @@ class SharedConnection:
         self._running: _Thread | None = None
         self._users: set[object] = set()
 
-    async def run(
+    async def run[T](
         self, user: object, work: Callable[[FairPool], Coroutine[Any, Any, T]], *, is_urgent: bool = False
     ) -> T:
         """Run `work` on the connection's thread, with the pool. If it `is_urgent`, it passes the work that waits."""

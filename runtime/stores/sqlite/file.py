@@ -27,7 +27,6 @@ from itertools import groupby
 from operator import attrgetter
 from pathlib import Path
 from time import perf_counter
-from typing import TypeVar
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
@@ -42,7 +41,6 @@ from .operations import TABLES, Answer, SQLiteOperation, guard_floor, write_row
 
 __all__ = ["CHECKPOINT", "SQLiteFile"]
 
-T = TypeVar("T")
 
 OLDEST = 3, 24, 0
 """The first version of SQLite that has `ON CONFLICT DO UPDATE`."""
@@ -160,7 +158,7 @@ class SQLiteFile:
         try:
             with contextlib.suppress(LogLost):  # SQLite still has the deleted WAL open
                 self._guard.check()
-        except (FileChanged, sqlite3.Error, OSError):
+        except FileChanged, sqlite3.Error, OSError:
             return False
         return is_mark_cleared(self._connection, self.path, self._retry_busy)
 
@@ -261,7 +259,7 @@ class SQLiteFile:
             ]
         return answers
 
-    def _retry_busy(self, work: Callable[[], T]) -> T:
+    def _retry_busy[T](self, work: Callable[[], T]) -> T:
         """Call `work`, retrying for up to `busy` seconds while the database is locked."""
         end = monotonic() + self._busy
         pause = 0.0002
@@ -291,6 +289,6 @@ def _log_is_short(path: Path) -> bool:
         with open(f"{path}-wal", "rb", buffering=0) as log:  # SQLite holds no lock on it that closing would release
             page_size, salt = _LOG_HEADER.unpack(log.read(_LOG_HEADER.size))
             frame = read_at(log.fileno(), _FRAME_HEADER, _LOG_HEADER.size + SHORT_LOG * (_FRAME_HEADER + page_size))
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return False
     return bool(frame[8:16] != salt)

@@ -183,7 +183,7 @@ def _with_log(path: Path, log: Path) -> Header | None:
             shutil.copyfile(log, f"{copy}-wal")
             with contextlib.closing(sqlite3.connect(copy)) as connection:
                 return _seen_by(connection)
-    except (OSError, sqlite3.Error):
+    except OSError, sqlite3.Error:
         return None
 
 
@@ -236,7 +236,7 @@ def is_mark_cleared(connection: sqlite3.Connection, path: Path, retry_busy: Retr
                 _clear_mark(connection, path, retry_busy)
     except FileNotFoundError:
         return True  # there is no WAL to checkpoint
-    except (sqlite3.Error, OSError):
+    except sqlite3.Error, OSError:
         return False
     return True
 

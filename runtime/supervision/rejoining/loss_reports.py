@@ -77,7 +77,7 @@ class LossReports:
         try:
             async with self._request_slots, asyncio.timeout(REPORT_AFTER):
                 host, _ = await self._supervision.registry.find(*row.actor)
-        except (CallError, TimeoutError):
+        except CallError, TimeoutError:
             return False  # one that waits for a node has not ended
         return host is None
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, CallError, NodeStopped
 
@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from ...transport.rpc import RpcMethod, RpcRequest
     from ..supervision import Supervision
 
-R = TypeVar("R")
 
 STALE_DELAY = 0.005
 """Seconds until the next attempt to reach an actor that has just left its node."""
@@ -99,7 +98,7 @@ class RelativeLocator:
         finally:
             self._lookup_timeouts.pop(timeout, None)
 
-    async def call_host_of(
+    async def call_host_of[R](
         self, ref: ActorRef, request: RpcRequest[R], *, is_obsolete: Callable[[], bool] = lambda: False
     ) -> R | None:
         """Send a request to an actor's current node, and repeat it until that node answers.

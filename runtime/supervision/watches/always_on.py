@@ -19,7 +19,7 @@ import itertools
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...registry.claim_ids import new_claim_id
@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from ..actor_ids import ActorId
     from ..supervision import Supervision
 
-K = TypeVar("K")
-V = TypeVar("V")
 
 RETRY_DELAY = 0.5
 """Seconds until an unanswered handover is repeated."""
@@ -292,7 +290,7 @@ def _has_started(cell: Cell) -> bool:
     return cell.actor is not None and cell.life.is_serving and not is_starting
 
 
-def _remember(table: dict[K, V], key: K, value: V, most: int) -> None:
+def _remember[K, V](table: dict[K, V], key: K, value: V, most: int) -> None:
     """Make an entry the newest of a table, and drop the oldest if there are more than `most`."""
     table.pop(key, None)
     table[key] = value

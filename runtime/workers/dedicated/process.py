@@ -189,7 +189,7 @@ class DedicatedProcess:
                 item = self.unpack(reply)
                 if on_item is not None and inspect.isawaitable(handled := on_item(item)):
                     await handled
-        except (Exception, asyncio.CancelledError):
+        except Exception, asyncio.CancelledError:
             self.kill()
             await self.wait_until_gone()
             raise

@@ -10,15 +10,12 @@ from __future__ import annotations
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Mapping
 from itertools import takewhile
-from typing import Generic, TypeVar
-
-W = TypeVar("W")
 
 PASSED_OVER_MAX = 10.0
 """Seconds for which functions with fewer running jobs may overtake another."""
 
 
-class JobTurns(Generic[W]):
+class JobTurns[W]:
     """The running and waiting jobs of one node. A waiter is any hashable value that stands for a job.
 
     Attributes:

@@ -11,7 +11,7 @@ import math
 import time
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from ringcast._timing.clock import monotonic
 from ringcast.system.hardware import memory_limit
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from ...config import NodeConfig
     from .job_line import JobLine
 
-T = TypeVar("T")
 
 POLL_SECONDS = 0.02
 """How often a full pool checks whether its newest process has settled."""
@@ -228,7 +227,7 @@ class PoolMemory:
         )
 
 
-async def _timed(measure: Callable[..., T], *args: object) -> tuple[T, float]:
+async def _timed[T](measure: Callable[..., T], *args: object) -> tuple[T, float]:
     """Call a function on a thread. Return its result, and the seconds to wait before it is called again."""
 
     def call() -> tuple[T, float]:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextvars import ContextVar, copy_context
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from ringcast.errors import MAYBE_EXECUTED, NodeStopped
 
@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from ....actors.ref import ActorRef, CallOptions
     from ....actors.run_handle import RunHandle
 
-R = TypeVar("R")
 
 # The verbs of operations.
 CALL = "call"
@@ -88,7 +87,7 @@ def run_with_carried_values(line: NodeLine, operation: Operation) -> Any:
     return line.run(operation)
 
 
-def call_and_forget_carried_values(call: Callable[[], R]) -> R:
+def call_and_forget_carried_values[R](call: Callable[[], R]) -> R:
     """Call a job or a task, and keep the carried variables that it sets from the next one in its process.
 
     Other variables last, because a module that it imports may set one for good, such as the context of `decimal`.

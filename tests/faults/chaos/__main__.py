@@ -56,7 +56,7 @@ class Scenario:
     """
 
     what: str
-    run: Callable[[int], AsyncGenerator[Figure, None]]
+    run: Callable[[int], AsyncGenerator[Figure]]
     size: int
     quick_size: int
 

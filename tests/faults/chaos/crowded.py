@@ -54,7 +54,7 @@ async def _request(port: int, key: int, delay: float) -> tuple[int, float]:
     return int(answer.split()[1]), time.monotonic() - began
 
 
-async def crowded(seconds: int) -> AsyncGenerator[Figure, None]:
+async def crowded(seconds: int) -> AsyncGenerator[Figure]:
     """Offer twice the capacity for so long, and then a little."""
     port = free_port()
     command = "nice", "-n", str(NICENESS), sys.executable, "-m", __name__, str(port)

@@ -19,7 +19,7 @@ KEYS = range(100)
 _ANSWER = "its actors answer again"
 
 
-async def kills(rounds: int) -> AsyncGenerator[Figure, None]:
+async def kills(rounds: int) -> AsyncGenerator[Figure]:
     """Kill owners by SIGKILL."""
     times = await killed(5, rounds)
     yield _figure(f"SIGKILL of one of five, {rounds} times", times)
@@ -29,7 +29,7 @@ async def kills(rounds: int) -> AsyncGenerator[Figure, None]:
     yield _figure(f"  one of two, {rounds} times", times)
 
 
-async def silences(rounds: int) -> AsyncGenerator[Figure, None]:
+async def silences(rounds: int) -> AsyncGenerator[Figure]:
     """Drop all packets of an owner's machine."""
     what = f"a machine falls silent, {rounds} times"
     if (reason := why_not()) is not None:

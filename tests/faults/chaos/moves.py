@@ -87,7 +87,7 @@ class Moved:
         return f": {self.failed[0].error}"[:200] if self.failed else ""
 
 
-async def restarts(rounds: int) -> AsyncGenerator[Figure, None]:
+async def restarts(rounds: int) -> AsyncGenerator[Figure]:
     """Measure rolling restarts of five nodes by SIGTERM."""
     moved = await restarted(rounds)
     what = f"rolling restart of five nodes, {rounds} times, {RATE:.0f} asks/s: failed asks"
@@ -97,7 +97,7 @@ async def restarts(rounds: int) -> AsyncGenerator[Figure, None]:
     yield _pauses(moved)
 
 
-async def joins(rounds: int) -> AsyncGenerator[Figure, None]:
+async def joins(rounds: int) -> AsyncGenerator[Figure]:
     """Measure a sixth node joining and leaving repeatedly."""
     moved = await joined(rounds)
     least, most = min(moved.shares), max(moved.shares)

@@ -17,7 +17,7 @@ TURN = 0.1
 TIMEOUT = 2.0
 
 
-async def overload(lasts: float) -> AsyncGenerator[Figure, None]:
+async def overload(lasts: float) -> AsyncGenerator[Figure]:
     """Offer 3 times the capacity locally, and 10 times from another node, each for the given duration."""
     async with cluster(2) as found:
         owner, other = found.processes

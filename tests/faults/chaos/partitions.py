@@ -42,7 +42,7 @@ class Split:
     healed: list[float] = field(default_factory=list[float])
 
 
-async def partitions(rounds: int) -> AsyncGenerator[Figure, None]:
+async def partitions(rounds: int) -> AsyncGenerator[Figure]:
     """Measure partitions, and check that the minority stops serving in time."""
     what = f"partition 3/2 for {LASTS:.0f} s, {rounds} times"
     if (reason := why_not()) is not None:

@@ -72,7 +72,7 @@ async def failed_calls(store: str, count: int, seconds: float) -> list[BaseExcep
     return [one for one in results if isinstance(one, BaseException)]
 
 
-async def poolers(seconds: int) -> AsyncGenerator[Figure, None]:
+async def poolers(seconds: int) -> AsyncGenerator[Figure]:
     """Run each case for so long."""
 
     def figure(what: str, errors: list[BaseException]) -> Figure:

@@ -261,7 +261,7 @@ async def tried(case: Case, seconds: float) -> list[Figure]:
     return [*figures, none_of(what, history.violations(), f" in {len(history.turns)} turns")]
 
 
-async def replicas(seconds: int) -> AsyncGenerator[Figure, None]:
+async def replicas(seconds: int) -> AsyncGenerator[Figure]:
     """Run all cases, with outages of the given length."""
     reason = why_not()
     try:

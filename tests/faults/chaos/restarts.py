@@ -62,7 +62,7 @@ class Held(NamedTuple):
         return any(mine > theirs for mine, theirs in zip(self, other, strict=True))
 
 
-async def starts_and_stops(rounds: int) -> AsyncGenerator[Figure, None]:
+async def starts_and_stops(rounds: int) -> AsyncGenerator[Figure]:
     """Run the rounds on SQLite and, if they are installed, on PostgreSQL and Redis."""
     with tempfile.TemporaryDirectory() as folder:
         for figure in await _on(f"sqlite:///{folder}/state.db", "SQLite", rounds):

@@ -67,7 +67,7 @@ def _bare(connection: sqlite3.Connection, times: int) -> float:
     return (time.perf_counter() - began) / times
 
 
-async def saves(rounds: int) -> AsyncGenerator[Figure, None]:
+async def saves(rounds: int) -> AsyncGenerator[Figure]:
     """Ask durable actors on SQLite, one at a time and 256 at once."""
     alone: list[float] = []
     together: list[float] = []
@@ -107,7 +107,7 @@ async def saves(rounds: int) -> AsyncGenerator[Figure, None]:
     )
 
 
-async def passivated(count: int) -> AsyncGenerator[Figure, None]:
+async def passivated(count: int) -> AsyncGenerator[Figure]:
     """Call many durable actors once, and let them go idle."""
     each, reads = await left_by(count)
     what = f"{count:,} durable actors, touched once and idle: memory of each"

@@ -20,7 +20,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, asynccontextmanager, suppress
 from itertools import product
 from pathlib import Path
-from typing import TypeVar
 
 from benchmarks.servers import Server, postgresql_server
 from ringcast.security.secret import Secret, new_key
@@ -34,7 +33,6 @@ from .process import ROOT
 
 __all__ = ["Database", "Replica", "Service", "service"]
 
-T = TypeVar("T")
 
 WAIT_LIMIT = 60.0
 """Seconds after which a wait counts as failed."""
@@ -91,7 +89,7 @@ class Database:
         await self._there(self._undo.close)
         self._thread.shutdown()
 
-    async def _there(self, work: Callable[[], T]) -> T:
+    async def _there[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     def _move(self) -> None:

@@ -148,7 +148,7 @@ async def _scale_out(seconds: float) -> list[Figure]:
     ]
 
 
-async def scale_out(seconds: int) -> AsyncGenerator[Figure, None]:
+async def scale_out(seconds: int) -> AsyncGenerator[Figure]:
     """Add a third replica to two overloaded ones. Each failure rate is measured for so many seconds."""
     for figure in await _where_possible("scaling out under a CPU limit", partial(_scale_out, seconds)):
         yield figure
@@ -186,7 +186,7 @@ async def _many_starved(count: int, split_brain: str, profile: str) -> list[Figu
     ]
 
 
-async def many_starved(count: int) -> AsyncGenerator[Figure, None]:
+async def many_starved(count: int) -> AsyncGenerator[Figure]:
     """Start so many nodes together under one quota, and then replace each once its successor is ready.
 
     They have the profile that the manual advises for this. With the default one, renewing their leases can alone take
@@ -227,7 +227,7 @@ async def _with_threads(threads: int, profile: str, seconds: float, *, keeps_act
     ]
 
 
-async def busy_threads(seconds: int) -> AsyncGenerator[Figure, None]:
+async def busy_threads(seconds: int) -> AsyncGenerator[Figure]:
     """Try the two remedies that the manual advises: fewer threads, and longer leases."""
     for threads, profile, keeps_actors in ((2, "lan", True), (4, "lan", False), (40, "wan", True)):
         run = partial(_with_threads, threads, profile, seconds, keeps_actors=keeps_actors)

@@ -80,7 +80,7 @@ async def _write(node: Node, name: str) -> None:
             try:
                 place = await ref.apply(operation)
                 break
-            except (CallError, StoreError):
+            except CallError, StoreError:
                 await asyncio.sleep(0.01)
         os.write(1, f"{key} {operation} {place}\n".encode())
 
@@ -160,7 +160,7 @@ def _out_of_order(said: list[tuple[str, int]]) -> int:
     return count
 
 
-async def durable(seconds: int) -> AsyncGenerator[Figure, None]:
+async def durable(seconds: int) -> AsyncGenerator[Figure]:
     """Kill and pause processes that use SQLite and, if it is installed, PostgreSQL."""
     with tempfile.TemporaryDirectory() as folder:
         async for figure in _on(f"sqlite:///{folder}/state.db", "SQLite", seconds):
@@ -173,7 +173,7 @@ async def durable(seconds: int) -> AsyncGenerator[Figure, None]:
         yield Figure("durable actors on PostgreSQL", f"not here: {error}")
 
 
-async def _on(store: str, name: str, seconds: int) -> AsyncGenerator[Figure, None]:
+async def _on(store: str, name: str, seconds: int) -> AsyncGenerator[Figure]:
     chance = random.Random(1)
     async with _processes(store) as processes:
         async with asyncio.timeout(START):  # on a busy machine the faults could end before any process has begun

@@ -74,7 +74,7 @@ class PauseResults:
         return f"one cluster {max(self.rejoined):.1f} s later at most"
 
 
-async def stops(rounds: int) -> AsyncGenerator[Figure, None]:
+async def stops(rounds: int) -> AsyncGenerator[Figure]:
     """Pause processes. In fewer rounds, also block event loops and hold the GIL."""
     short, few = max(1, rounds * 2 // 5), max(1, rounds // 10)
     changed = await stopped_briefly(short)

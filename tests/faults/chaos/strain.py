@@ -29,7 +29,7 @@ WARNED = 120
 BUSY = "while True: pass"
 
 
-async def strain(lasts: float) -> AsyncGenerator[Figure, None]:
+async def strain(lasts: float) -> AsyncGenerator[Figure]:
     """Saturate the CPUs, then drop some datagrams, then drop all, each for the given duration."""
     async with cluster(5) as found, busy(os.cpu_count() or 1):
         yield _kept(f"all processors busy for {lasts:.0f} s", *await evicted(found, lasts))
@@ -97,7 +97,7 @@ async def busy(count: int) -> AsyncIterator[None]:
             await process.wait()
 
 
-async def idle(lasts: float) -> AsyncGenerator[Figure, None]:
+async def idle(lasts: float) -> AsyncGenerator[Figure]:
     """Measure the cost of each of five idle nodes."""
     what, reason = f"five idle nodes for {lasts:.0f} s, each: processor", why_not()
     if reason is not None:

@@ -11,7 +11,7 @@ from .figures import Figure
 __all__ = ["trees"]
 
 
-async def trees(rounds: int) -> AsyncGenerator[Figure, None]:
+async def trees(rounds: int) -> AsyncGenerator[Figure]:
     """Kill the node that hosts the actors in each round, and report the slowest round."""
     for count in COUNTS:
         found = [(await restarts(count))["view to all live"] for _ in range(rounds)]

@@ -45,7 +45,7 @@ CUTS = 1000
 ROWS, ROUNDS = 20, 5
 
 
-async def writes(stale: int) -> AsyncGenerator[Figure, None]:
+async def writes(stale: int) -> AsyncGenerator[Figure]:
     """Send stale writes to each store, and simulate `CUTS` power cuts."""
     with tempfile.TemporaryDirectory() as folder:
         for name, address in (("memory", "memory:"), ("SQLite", f"sqlite:///{folder}/state.db")):

@@ -39,7 +39,7 @@ def state_of(pid: int) -> str:
             return "suspended"
         # Linux wakes a killed process so that it can exit. It is then listed as running, but executes no more code.
         return "dying" if sys.platform == "linux" and has_pending_kill(pid) else "running"
-    except (psutil.NoSuchProcess, FileNotFoundError, ProcessLookupError):
+    except psutil.NoSuchProcess, FileNotFoundError, ProcessLookupError:
         return "gone"
 
 

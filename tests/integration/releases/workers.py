@@ -10,18 +10,16 @@ import sys
 import time
 from collections.abc import Callable, Generator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import psutil
 
 from ringcast.security.secret import Secret, new_key
 
-T = TypeVar("T")
-
 RINGCAST = [sys.executable, "-P", "-m", "ringcast"]
 
 
-def until(condition: Callable[[], T], seconds: float = 90) -> T:
+def until[T](condition: Callable[[], T], seconds: float = 90) -> T:
     end = time.monotonic() + seconds
     while not (value := condition()):
         assert time.monotonic() < end, "the condition has not come true"

@@ -15,14 +15,11 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import httpx
 
 from tests import namespaces, servers
 from tests.platforms.kubernetes.downloads import CACHE, GUEST_ROOT, LOGS, PROGRAMS
-
-T = TypeVar("T")
 
 HOST = "10.77.0.1"
 """The address at which the guest reaches the control plane, DNS and PostgreSQL. guest-init.sh repeats both."""
@@ -143,7 +140,7 @@ def start_daemon(name: str, command: str) -> None:
     run(f"setsid --fork {command} >>/var/log/{name}.log 2>&1")
 
 
-def wait_until(condition: Callable[[], T], what: str, *, limit: float = WAIT_LIMIT) -> T:
+def wait_until[T](condition: Callable[[], T], what: str, *, limit: float = WAIT_LIMIT) -> T:
     """Return the first true result of `condition`. A command or a request that fails counts as false."""
     deadline = time.monotonic() + limit
     failure: Exception | None = None

@@ -103,7 +103,7 @@ class Counter(Actor, mailbox=10, idle_after=None, supervision=OneForOne(), resta
     async def plain(self) -> None: ...
 
     @handler(read_only=True)
-    async def count_to(self, upto: int) -> AsyncGenerator[int, None]:
+    async def count_to(self, upto: int) -> AsyncGenerator[int]:
         for n in range(upto):
             yield n
 
@@ -221,7 +221,7 @@ async def outside() -> None:
 Content = TypeVar("Content")
 
 
-class Crate(Actor, Generic[Content], mailbox=10, idle_after=None, restart_on=(OSError,)):
+class Crate(Actor, Generic[Content], mailbox=10, idle_after=None, restart_on=(OSError,)):  # noqa: UP046 - users write this too
     async def swap(self, item: Content) -> Content:
         return item
 

@@ -20,7 +20,6 @@ from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass, field
 from functools import partial
 from random import Random
-from typing import TypeVar
 
 from ringcast import CallError, Cron, DurableActor, StoreError, UnknownRun, current_job, handler, job, start, using
 from ringcast.runtime.simulation.simulation import DRIFT_MAX
@@ -30,8 +29,6 @@ from tests.fake_tables import FakeTables
 from tests.job_paths import short_jobs
 
 from .operating import counts, deploy_parameters, job_counts, stored_entries
-
-T = TypeVar("T")
 
 OPERATIONS = 14
 LIMIT = 2
@@ -342,13 +339,13 @@ class FunctionStory:
 stories: list[FunctionStory] = []
 
 
-async def _until_answered(call: Callable[[], Awaitable[T]]) -> T:
+async def _until_answered[T](call: Callable[[], Awaitable[T]]) -> T:
     while True:
         try:
             return await call()
         except UnknownRun:
             raise
-        except (CallError, StoreError, ProcessGone):
+        except CallError, StoreError, ProcessGone:
             await asyncio.sleep(0.5)
 
 

@@ -160,7 +160,7 @@ class Story:
         while True:
             try:
                 await call(self.c.ref(Worker, _key(job)))
-            except (CallError, StoreError, ProcessGone, LookupError):
+            except CallError, StoreError, ProcessGone, LookupError:
                 await asyncio.sleep(0.5)
             else:
                 return

@@ -8,14 +8,12 @@ import sys
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ringcast import Actor, Backoff, DurableActor, RunCancelled, current_run, handler
 from ringcast.actors.resumable import running_workflow
 from ringcast.testing import Cluster
 from tests.simulation.workflows.programs import SLOTS, Node
-
-T = TypeVar("T")
 
 
 class Declined(Exception):
@@ -214,7 +212,7 @@ def _names(error: BaseException) -> list[str]:
     return [f"Declined {error}" if isinstance(error, Declined) else type(error).__name__]
 
 
-def _quiet(task: asyncio.Task[T]) -> asyncio.Task[T]:
+def _quiet[T](task: asyncio.Task[T]) -> asyncio.Task[T]:
     """Keep asyncio from logging the exception of a task that nobody awaits."""
     task.add_done_callback(lambda _: task.cancelled() or task.exception())
     return task

@@ -12,14 +12,13 @@ import itertools
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from random import Random
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from ringcast import DurableActor, NodeStopped, RingcastError, RunHandle, UnknownRun, start, using
 from ringcast.testing import Cluster, ProcessGone
 from ringcast.types import Overlap, RunStatus
 from tests.simulation.workflows.actors import Declined, Desk
 
-T = TypeVar("T")
 Violation = tuple[str, str]
 Page = dict[str, list[Any]]
 
@@ -27,14 +26,14 @@ CALLS = 6
 """The calls of each kind of `overlap`."""
 
 
-async def insist(call: Callable[[], Awaitable[T]]) -> T:
+async def insist[T](call: Callable[[], Awaitable[T]]) -> T:
     """Repeat a call until a node that lives has answered it."""
     while True:
         try:
             return await call()
         except UnknownRun:
             raise
-        except (RingcastError, ProcessGone):
+        except RingcastError, ProcessGone:
             await asyncio.sleep(0.1)
 
 

@@ -65,7 +65,7 @@ async def test_the_first_answer_wins_under_faults(seed: int) -> None:
                 await (handle(key).approve if decision else handle(key).deny)(name, decision.value, by=decision.by)
             except ApprovalClosed:
                 refused.add(decision)
-            except (CallError, StoreError):
+            except CallError, StoreError:
                 pass  # it may or may not have been saved
             else:
                 accepted[key, name].add(decision)

@@ -158,7 +158,7 @@ class Recording:
 
 class Plain(Recording, Actor, supervision=TIRELESS):
     @handler(expose=True)
-    async def hold(self, id: int, count: int, gap: float, size: int) -> AsyncGenerator[Item, None]:
+    async def hold(self, id: int, count: int, gap: float, size: int) -> AsyncGenerator[Item]:
         """Like `feed`, but it holds the turn."""
         life = self._life
         self._ran(id, b"", is_alone=not life.writers and not life.readers)

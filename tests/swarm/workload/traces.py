@@ -67,7 +67,7 @@ def traced(operation: Operation, every: int) -> AbstractContextManager[object]:
 
 
 @contextmanager
-def _current(context: Context) -> Generator[None, None, None]:
+def _current(context: Context) -> Generator[None]:
     token, is_closed = attach(context), False
     try:
         yield

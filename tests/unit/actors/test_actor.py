@@ -80,7 +80,7 @@ def test_an_async_on_method_that_is_no_hook_is_refused() -> None:
 
 
 def test_an_async_generator_with_an_on_prefix_is_refused() -> None:
-    async def on_items(self: Any) -> AsyncGenerator[int, None]:
+    async def on_items(self: Any) -> AsyncGenerator[int]:
         yield 1
 
     with pytest.raises(TypeError, match="on_items is not a hook"):
@@ -100,7 +100,7 @@ def test_hooks_and_private_coroutines_are_no_messages() -> None:
 
 def test_hooks_that_cannot_be_called_are_refused() -> None:
     async def short(self: Any) -> None: ...
-    async def yielding(self: Any) -> AsyncGenerator[int, None]:
+    async def yielding(self: Any) -> AsyncGenerator[int]:
         yield 1
 
     with pytest.raises(TypeError, match=r"on_stop: .*it is called as `on_stop\(reason\)`"):

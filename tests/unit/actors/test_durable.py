@@ -38,7 +38,7 @@ class Empty:
     total: int = 0
 
 
-class Keyed(DurableActor[T], Generic[K, T]):
+class Keyed(DurableActor[T], Generic[K, T]):  # noqa: UP046 - users write this too
     """A generic actor whose second type parameter is the state type."""
 
 

@@ -1,5 +1,7 @@
 """Refs in pickles, models and introspection; generic actors; keys that equal a plain key."""
 
+# ruff: noqa: UP037 - users quote annotations too
+
 import asyncio
 import copy
 import http
@@ -25,7 +27,7 @@ from ringcast.runtime.simulation import Simulation
 T = TypeVar("T")
 
 
-class Shelf(Actor, Generic[T]):
+class Shelf(Actor, Generic[T]):  # noqa: UP046 - users write this too
     def __init__(self) -> None:
         self._items: list[T] = []
 
@@ -57,8 +59,8 @@ def alone() -> Node:
     return Node(cluster=f"refs-{uuid.uuid4().hex[:8]}", discovery=[])
 
 
-def unpickled(ref: T) -> T:
-    return typing.cast(T, pickle.loads(pickle.dumps(ref)))
+def unpickled[V](ref: V) -> V:
+    return typing.cast(V, pickle.loads(pickle.dumps(ref)))
 
 
 async def test_unpickled_refs_support_every_kind_of_call() -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TypeVar
 
 import pytest
 
@@ -41,14 +40,13 @@ KEYS = {name: name.encode() * 32 for name in "mbcd"}
 ME, B, C, D = (real(Member(name, f"{name}:1", {}, i, key=KEYS[name])) for i, name in enumerate("mbcd", 1))
 X = "018bcfe6f32f95eb46ba0d3f6571d961"
 ALL = (1 << PARTITIONS) - 1
-E = TypeVar("E", bound=Effect)
 
 
 def claim(member: Member, status: Status = Status.ALIVE) -> MemberClaim:
     return MemberClaim(member.id, member.address, member.incarnation, status=status)
 
 
-def of(kind: type[E], effects: Iterable[Effect]) -> list[E]:
+def of[E: Effect](kind: type[E], effects: Iterable[Effect]) -> list[E]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
 

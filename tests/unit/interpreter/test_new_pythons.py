@@ -3,6 +3,8 @@
 This module must not use ``from __future__ import annotations``, which would turn its annotations into strings.
 """
 
+# ruff: noqa: UP037 - users quote annotations too
+
 import asyncio
 import inspect
 import subprocess

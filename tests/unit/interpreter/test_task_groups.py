@@ -15,7 +15,7 @@ from ringcast.testing import simulated
 
 
 @types.coroutine
-def corrected(coroutine: Coroutine[Any, Any, None]) -> Generator[Any, None, None]:
+def corrected(coroutine: Coroutine[Any, Any, None]) -> Generator[Any]:
     with contextlib.suppress(StopIteration):
         awaited = coroutine.send(None)
         while True:

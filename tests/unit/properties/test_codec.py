@@ -91,7 +91,7 @@ def same(left: Any, right: Any) -> bool:
     if isinstance(left, Box):
         return same(vars(left), vars(right))
     if isinstance(left, list | tuple):
-        return len(left) == len(right) and all(map(same, left, right))
+        return len(left) == len(right) and all(map(same, left, right, strict=True))
     if isinstance(left, dict):
         return same(list(left.items()), list(right.items()))
     if isinstance(left, float | complex):

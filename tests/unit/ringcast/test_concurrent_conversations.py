@@ -29,7 +29,7 @@ async def converse(delays: list[int], prompt: str, extra_tasks: int, heard: list
         return await asyncio.create_task(asking)
 
     await asyncio.gather(*(asyncio.sleep(0) for _ in range(extra_tasks)), asyncio.sleep(0))
-    heard.append(await asyncio.gather(*map(conversation, "ab", delays)))
+    heard.append(await asyncio.gather(*map(conversation, "ab", delays, strict=False)))
     await trip._wait("end")
 
 

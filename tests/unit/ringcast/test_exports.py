@@ -83,7 +83,7 @@ def top_of(module: str) -> dict[str, ast.stmt | Place]:
             case ast.ClassDef(name=name) | ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
                 before = names.get(name)  # an overload
                 names[name] = ast.If(ast.Constant(True), [before, one], []) if isinstance(before, ast.stmt) else one
-            case ast.Assign(targets=[ast.Name(id=name)]) | ast.AnnAssign(target=ast.Name(id=name)):
+            case ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)) | ast.TypeAlias(ast.Name(name)):
                 names[name] = one
             case _:
                 pass
@@ -138,7 +138,7 @@ def signature_of(module: str, one: ast.stmt, *, is_made: bool) -> Iterator[tuple
         case ast.FunctionDef() | ast.AsyncFunctionDef() if is_public(one.name) and (is_made or one.name != "__init__"):
             annotations = [one.returns, *(arg.annotation for arg in ast.walk(one.args) if isinstance(arg, ast.arg))]
         case ast.AnnAssign(target=ast.Name(id=name)) if not name.startswith("_"):
-            annotations = [one.annotation, one.value if ast.unparse(one.annotation) == "TypeAlias" else None]
+            annotations = [one.annotation]
         case ast.ClassDef() if one.name not in OPAQUE:
             for part in one.body:
                 if not isinstance(part, ast.Assign) and f"{one.name}.{name_of(part)}" not in FOR_THE_RUNTIME:
@@ -146,7 +146,7 @@ def signature_of(module: str, one: ast.stmt, *, is_made: bool) -> Iterator[tuple
             for base in one.bases:
                 if (found := resolve(module, next(names_in(base), ""))) is not None:
                     yield from signature_of(found[0][0], found[1], is_made=False)
-        case ast.Assign(value=ast.Subscript() | ast.BinOp() as alias):
+        case ast.Assign(value=ast.Subscript() | ast.BinOp() as alias) | ast.TypeAlias(value=alias):
             annotations = [alias]
         case _:
             pass
@@ -167,8 +167,8 @@ def homeless(modules: tuple[str, ...]) -> dict[Place, str]:
             found = resolve(*used)
             if found is None or found[0] in public or is_type_variable(found[1]):
                 continue
-            if found[0][1].startswith("_") and isinstance(found[1], ast.Assign):  # a private alias stands for its parts
-                waiting.append(found)
+            if found[0][1].startswith("_") and isinstance(found[1], ast.Assign | ast.TypeAlias):
+                waiting.append(found)  # a private alias stands for its parts
             else:
                 missing.setdefault(found[0], name)
     return missing

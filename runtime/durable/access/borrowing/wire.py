@@ -7,7 +7,7 @@ a pair of a result and a failure, one of which is None.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final, TypeAlias, cast
+from typing import Any, Final, cast
 
 import msgpack
 
@@ -18,10 +18,10 @@ from ....stores.interfaces import Loss, Reply, Write, loss_behind, loss_error
 PART_BYTES: Final = 1 << 20
 """The most bytes of a message, unless one write is larger. A longer answer is fetched in parts."""
 
-Failure: TypeAlias = tuple[str, bool, Loss | None]
+type Failure = tuple[str, bool, Loss | None]
 """An error's message, whether the request certainly had no effect, and how the store has lost data, if it has."""
 
-Answer: TypeAlias = tuple[Any, Failure | None]
+type Answer = tuple[Any, Failure | None]
 
 
 def part_bytes(max_message_bytes: int) -> int:

@@ -89,7 +89,7 @@ def request_text(request: object) -> str:
     """Return a request as one line of JSON for an operator, with all that is not printable escaped."""
     try:
         text = json.dumps(request, default=_shown_part, ensure_ascii=False)
-    except (TypeError, ValueError):  # it has keys that JSON cannot have
+    except TypeError, ValueError:  # it has keys that JSON cannot have
         text = repr(request)
     return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
 

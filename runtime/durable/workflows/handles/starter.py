@@ -132,7 +132,7 @@ class RunStarter:
         try:
             stored = digest_of_stored_call(codec, found[key])
             return stored == codec.digest([list(envelope.args), envelope.kwargs or {}])
-        except (CodecError, KeyError, TypeError, ValueError):
+        except CodecError, KeyError, TypeError, ValueError:
             return False
 
     async def _outcome_if_ended(

@@ -112,7 +112,7 @@ class RunStreams:
             return False
         return any(step.is_outside and step.calling for step in run.execution.steps.values())
 
-    async def _items(self, envelope: Envelope) -> AsyncGenerator[Any, None]:
+    async def _items(self, envelope: Envelope) -> AsyncGenerator[Any]:
         """Yield the items of one stream. Its arguments are the run's id, a position for ``follow``, and an option."""
         cell = self._cell
         name, operation = split_operation(envelope.message.name)
@@ -166,7 +166,7 @@ class RunStreams:
 
     async def _events(
         self, envelope: Envelope, found: Found, follower: Follower
-    ) -> AsyncGenerator[list[FollowerEvent], None]:
+    ) -> AsyncGenerator[list[FollowerEvent]]:
         """Yield lists of the events that a follower has not seen, from memory or the archive, until the run ends."""
         if isinstance(found, WorkflowRun):
             self._streams[envelope] = found
@@ -181,7 +181,7 @@ class RunStreams:
             steps = await steps_of(self._runner, found)
             yield follower.finish(step["name"] for step in steps)
 
-    async def _live_events(self, run: WorkflowRun, follower: Follower) -> AsyncGenerator[list[FollowerEvent], None]:
+    async def _live_events(self, run: WorkflowRun, follower: Follower) -> AsyncGenerator[list[FollowerEvent]]:
         """Yield lists of a live run's events as they are emitted, and heartbeats, until it has ended or failed."""
         feed = run.open_feed(self._runner.actor)
         log = feed.log or await feed.loaded()
@@ -210,9 +210,7 @@ class RunStreams:
 
     # ---- outcome ----
 
-    async def _outcome(
-        self, envelope: Envelope, handler: Message, found: Found | None
-    ) -> AsyncGenerator[list[Any], None]:
+    async def _outcome(self, envelope: Envelope, handler: Message, found: Found | None) -> AsyncGenerator[list[Any]]:
         """Report where a run stands. The stream is never one of the run's callers, so no failure counts as heard."""
         if found is None:
             yield [None, None]
@@ -252,7 +250,7 @@ class RunStreams:
 
     async def _result(
         self, envelope: Envelope, handler: Message, found: Found, *, answers_at_once: bool
-    ) -> AsyncGenerator[list[Any], None]:
+    ) -> AsyncGenerator[list[Any]]:
         """Yield heartbeats while a run goes on, and then ``[result]``. If it has raised, fail the stream with that."""
         if not isinstance(found, WorkflowRun):
             result, error = await outcome_of(self._cell, handler, found)
@@ -281,7 +279,7 @@ class RunStreams:
 
     async def _heartbeats_until_answered(
         self, run: WorkflowRun, handler: Message, waiter: _ResultWaiter, starts_with_one: bool
-    ) -> AsyncGenerator[list[Any], None]:
+    ) -> AsyncGenerator[list[Any]]:
         """Yield an empty list at each heartbeat, until `waiter`, a caller of a live run, has got an outcome."""
         cell = self._cell
         feed = run.open_feed(self._runner.actor)

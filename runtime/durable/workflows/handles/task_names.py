@@ -19,5 +19,5 @@ def stored_task_field(cls: type, call: bytes | None, codec: Codec) -> dict[str, 
     try:
         args, *_ = codec.unpack_stored(call)
         return task_field(cls, args)
-    except (CodecError, TypeError, ValueError):
+    except CodecError, TypeError, ValueError:
         return {}

@@ -115,7 +115,7 @@ def approval_in(note: StepRecord | None) -> Approval | None:
     try:
         stored = decode(note.outcome)
         return Approval(*(stored[field] for field in Approval._fields))
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return None
 
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from .format import decode, encode
 from .keys import digest
@@ -60,7 +60,7 @@ class EmittedEvent(NamedTuple):
     saved: int
 
 
-FollowerEvent: TypeAlias = tuple[str, str, bytes | None]
+type FollowerEvent = tuple[str, str, bytes | None]
 """An event as one follower gets it: the position after it, the step's name, and the item or None for a restart."""
 
 

@@ -6,14 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Coroutine
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import Certainty, Unreachable
+from ringcast.errors import CallError, Certainty, Unreachable
 
 from .....actors.method_names import own_message
 from .....actors.turn import Turn
 from ....activation.context.conditions import WaitingConditions, conditions_of
 from ....activation.context.explicit_turn import ExplicitTurn
 from ....activation.turns import side_runner
-from ..actor_host import ActorHost, ErrorT, TurnT
+from ..actor_host import ActorHost
 
 if TYPE_CHECKING:
     from .....actors.actor import ActorType
@@ -91,7 +91,7 @@ class CellHost(ActorHost):
         """
         return is_turn_method(self._cell.actor_class.actor, self._cell.actor, function)
 
-    def error(self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
+    def error[ErrorT: CallError](self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
         """Return an error that names this actor, one of its handlers and its node."""
         return self._cell.error(kind, handler, text, certainty)
 
@@ -144,7 +144,7 @@ class CellHost(ActorHost):
         """Call a handler through the node's middleware."""
         return self._node.invoke(self._cell, call)
 
-    def new_turn(self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
+    def new_turn[TurnT: Turn](self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
         """Return a `Turn` of this actor with a fresh number."""
         cell = self._cell
         cell.number += 1

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TypeVar
 
 import pytest
 
@@ -65,14 +64,13 @@ P = promise_seconds(LOCAL)
 CHARTER = Charter(drift_ppm=5000)
 ME, B, C, D = (real(Member(name, f"{name}:1", {}, i, key=b"k")) for i, name in enumerate("mbcd", 1))
 X = "018bcfe6f32f95eb46ba0d3f6571d961"
-E = TypeVar("E", bound=Effect)
 
 
 def claim(member: Member, status: Status = Status.ALIVE) -> MemberClaim:
     return MemberClaim(member.id, member.address, member.incarnation, status=status)
 
 
-def of(kind: type[E], effects: Iterable[Effect]) -> list[E]:
+def of[E: Effect](kind: type[E], effects: Iterable[Effect]) -> list[E]:
     return [effect for effect in effects if isinstance(effect, kind)]
 
 

@@ -18,7 +18,7 @@ FIVE, SIX, SEVEN = view(5, ME, B, C), view(6, ME, B, C, D), view(7, ME, replace(
 
 def amended(*views: View) -> Amended:
     """Return the message that leads from the first view to the others."""
-    return Amended(X, tuple(map(amendment_of, views, views[1:])))
+    return Amended(X, tuple(map(amendment_of, views, views[1:], strict=False)))
 
 
 def forms(bench: Bench, decided: View) -> dict[str, type]:

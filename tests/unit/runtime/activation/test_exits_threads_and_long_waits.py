@@ -243,7 +243,7 @@ async def test_a_stream_may_be_quiet_for_longer_than_an_ask_may_take() -> None:
         Client(place.node.address, cluster=place.node.cluster, ask_timeout=1.0) as client,
     ):
         callers: list[Node | Client] = [place.owner, place.node, client]
-        assert await asyncio.gather(*map(read, callers, "abc")) == [[1]] * 3
+        assert await asyncio.gather(*map(read, callers, "abc", strict=True)) == [[1]] * 3
 
 
 @pytest.mark.slow

@@ -43,7 +43,7 @@ class Options(TypedDict):
     size: int
 
 
-class Page(BaseModel, Generic[T]):
+class Page(BaseModel, Generic[T]):  # noqa: UP046 - users write this too
     items: list[T]
 
 

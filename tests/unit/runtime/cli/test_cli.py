@@ -69,7 +69,7 @@ class Conversation(socketserver.StreamRequestHandler):
 
 
 @contextmanager
-def listening(answer: Callable[[Answer], Answer | None], name: str = "one") -> Generator[FakeNode, None, None]:
+def listening(answer: Callable[[Answer], Answer | None], name: str = "one") -> Generator[FakeNode]:
     with FakeNode(answer, name) as node:
         thread = threading.Thread(target=node.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
@@ -112,9 +112,7 @@ def ringcast_(*arguments: str) -> Result:
 
 
 @contextmanager
-def pair(
-    second: Callable[[Answer], Answer | None], number: int = 3
-) -> Generator[tuple[FakeNode, FakeNode], None, None]:
+def pair(second: Callable[[Answer], Answer | None], number: int = 3) -> Generator[tuple[FakeNode, FakeNode]]:
     """Run two fake members; `second` transforms the second member's status answer."""
     members: list[Answer] = []
 

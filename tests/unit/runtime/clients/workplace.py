@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from ringcast import (
     Actor,
@@ -21,8 +21,6 @@ from ringcast import (
     props,
 )
 from tests.unit.runtime.places import new_cluster
-
-R = TypeVar("R")
 
 TENANT: ContextVar[str] = ContextVar("tenant", default="nobody")
 
@@ -108,7 +106,7 @@ class Office(Supervisor):
         return [ChildSpec(props(Notes), name="desk")]
 
 
-def _call_code(_object: object, code: Callable[..., R], *args: object) -> R:
+def _call_code[R](_object: object, code: Callable[..., R], *args: object) -> R:
     return code(*args)
 
 
@@ -133,7 +131,7 @@ CODE: dict[str, Callable[..., Any]] = {}
 """The functions with `blocking`. A job's arguments are stored, so it gets a function's name."""
 
 
-def blocking(function: Callable[..., R]) -> Callable[..., R]:
+def blocking[R](function: Callable[..., R]) -> Callable[..., R]:
     """Register a function, so that `run_in` can run it."""
     CODE[f"{function.__module__}:{function.__name__}"] = function
     return function
@@ -166,7 +164,7 @@ def square(number: int) -> int:
 PLACES = ("job", "task", "object", "thread")
 
 
-async def run_in(place: str, node: Node, code: Callable[..., R], *args: Any) -> R:
+async def run_in[R](place: str, node: Node, code: Callable[..., R], *args: Any) -> R:
     """Run a function with `blocking` in one of the `PLACES`, and return its result."""
     result: R
     if place == "job":

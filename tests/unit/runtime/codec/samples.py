@@ -137,7 +137,7 @@ def same(left: Any, right: Any) -> bool:
     if type(left) is not type(right):
         return False
     if isinstance(left, list | tuple):
-        return len(left) == len(right) and all(map(same, left, right))
+        return len(left) == len(right) and all(map(same, left, right, strict=True))
     if isinstance(left, dict):
         return same(list(left.items()), list(right.items()))
     if isinstance(left, float) and left != left:

@@ -59,7 +59,7 @@ class Seat:
 
 
 @dataclass
-class Box(Generic[T]):
+class Box(Generic[T]):  # noqa: UP046 - users write this too
     inside: T
     size: int = 1
 

@@ -41,7 +41,7 @@ class OddOs(OSError):
 
 
 class OddNew(ValueError):
-    def __new__(cls, a: int, b: int) -> "OddNew":
+    def __new__(cls, a: int, b: int) -> OddNew:
         return super().__new__(cls, a + b)
 
     def __init__(self, a: int, b: int) -> None:
@@ -327,7 +327,7 @@ def test_every_ringcast_error_travels(codec: Codec) -> None:
             assert vars(back)["field"] == (1,)
 
 
-def rebuild_sdk_error(code: int) -> "SdkError":
+def rebuild_sdk_error(code: int) -> SdkError:
     return SdkError(code=code)
 
 

@@ -1,5 +1,7 @@
 """Types that an application registers, and what clients may send because a hint names it or a class trusts them."""
 
+# ruff: noqa: UP037 - users quote annotations too
+
 # pyright: reportInvalidTypeForm=false, reportUnknownMemberType=false, reportUnknownParameterType=false
 
 import re

@@ -55,7 +55,7 @@ class Order(Tracked):
 
 
 @dataclasses.dataclass
-class Page(Generic[T]):
+class Page(Generic[T]):  # noqa: UP046 - users write this too
     items: list[T]
 
 
@@ -64,7 +64,7 @@ class Point(NamedTuple):
     y: int
 
 
-class Model(pydantic.BaseModel, Generic[T]):
+class Model(pydantic.BaseModel, Generic[T]):  # noqa: UP046 - users write this too
     content: T
 
 

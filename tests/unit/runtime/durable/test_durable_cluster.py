@@ -21,7 +21,7 @@ async def story() -> list[int]:
             while True:
                 try:
                     await using(nodes.ref(Book, "b"), idempotency_key=str(number)).add(number)
-                except (CallError, StoreError):
+                except CallError, StoreError:
                     continue
                 break
             if number % 10 == 8:

@@ -148,7 +148,7 @@ def masked(value: Any) -> Any:
     if isinstance(value, bytes):
         try:
             return ["packed", len(value), masked(msgpack.unpackb(value))]
-        except (ValueError, msgpack.UnpackException):
+        except ValueError, msgpack.UnpackException:
             return masked(value.decode("latin-1"))
     if isinstance(value, str):
         return re.sub(r"[0-9a-f]{8,}", lambda found: f"<{len(found[0])}>", value)

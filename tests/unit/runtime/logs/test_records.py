@@ -39,7 +39,7 @@ def kept(*handlers: logging.Handler) -> Generator[list[str]]:
     texts += [row["text"] for row in log.read(None, 0)["rows"]]
 
 
-def handler(*filters: Callable[[logging.LogRecord], Any], level: int = 0) -> "logging.StreamHandler[io.StringIO]":
+def handler(*filters: Callable[[logging.LogRecord], Any], level: int = 0) -> logging.StreamHandler[io.StringIO]:
     made = logging.StreamHandler(io.StringIO())
     made.setLevel(level)
     made.filters = list(filters)

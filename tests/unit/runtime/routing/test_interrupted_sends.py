@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -29,8 +29,6 @@ from ringcast.runtime.stores import MemoryStore
 from ringcast.runtime.transport import frames as wire
 from ringcast.runtime.transport import rpc
 from tests.unit.runtime.places import eventually, gates, new_cluster, raised
-
-A = TypeVar("A", bound=Actor)
 
 
 class Undecodable:
@@ -85,7 +83,7 @@ class Pair:
     def back(self) -> PeerLink:
         return self.peer._parts.peers.links[self.caller.id]
 
-    async def on(self, owner: Node, cls: type[A]) -> A:
+    async def on[A: Actor](self, owner: Node, cls: type[A]) -> A:
         refs = [self.caller.ref(cls, key) for key in range(50)]
         found, *_ = [ref for ref in refs if (await self.caller.locate(ref)).id == owner.id]
         return found

@@ -33,7 +33,7 @@ class Source(Actor):
         self.made = 0
 
     @handler(read_only=True)
-    async def count_to(self, upto: int) -> AsyncGenerator[int, None]:
+    async def count_to(self, upto: int) -> AsyncGenerator[int]:
         try:
             for n in range(upto):
                 self.made = n + 1
@@ -41,7 +41,7 @@ class Source(Actor):
         finally:
             gates.mark("closed")
 
-    async def holding(self, upto: int) -> AsyncGenerator[int, None]:
+    async def holding(self, upto: int) -> AsyncGenerator[int]:
         try:
             for n in range(upto):
                 self.made = n + 1
@@ -50,7 +50,7 @@ class Source(Actor):
             gates.mark("closed")
 
     @handler(read_only=True)
-    async def silent(self, gate: str) -> AsyncGenerator[int, None]:
+    async def silent(self, gate: str) -> AsyncGenerator[int]:
         yield 1
         try:
             await gates.passing(gate)

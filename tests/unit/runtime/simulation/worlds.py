@@ -5,23 +5,21 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
 from ringcast.discovery.transport.sockets import bind
 from ringcast.runtime.simulation import Simulation
 
-T = TypeVar("T")
-
-Run = Callable[[Callable[[], Coroutine[Any, Any, T]]], T]
+type Run[T] = Callable[[Callable[[], Coroutine[Any, Any, T]]], T]
 
 
-def really(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def really[T](main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     return asyncio.run(main())
 
 
-def simulated(main: Callable[[], Coroutine[Any, Any, T]]) -> T:
+def simulated[T](main: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Run `main` in a simulated process, with this module's sockets replaced by simulated sockets."""
 
     async def story(sim: Simulation) -> T:

@@ -8,11 +8,9 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ringcast import task
-
-T = TypeVar("T")
 
 runs: list[Any] = []
 """The tasks begun in this process: async tasks, and all tasks of a simulation."""
@@ -46,7 +44,7 @@ def fail_on_three(number: int) -> int:
 
 
 @task
-def nap(tag: T, seconds: float = 0.02) -> T:
+def nap[T](tag: T, seconds: float = 0.02) -> T:
     runs.append(tag)
     time.sleep(seconds)
     return tag

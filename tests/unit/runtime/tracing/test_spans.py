@@ -57,7 +57,7 @@ class Cart(Actor, name="traced:Cart"):
         await gates.passing(gate)
         trace.get_tracer("app").start_span(f"inside {gate}").end()
 
-    async def count(self, n: int) -> AsyncGenerator[float, None]:
+    async def count(self, n: int) -> AsyncGenerator[float]:
         for left in range(n, -1, -1):
             yield 1 / left
 

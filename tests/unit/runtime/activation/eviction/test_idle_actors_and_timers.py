@@ -38,7 +38,7 @@ class Sleeper(Actor, idle_after=0.1):
         await gates.passing(gate)
 
     @handler(read_only=True)
-    async def items(self, gate: str) -> AsyncGenerator[int, None]:
+    async def items(self, gate: str) -> AsyncGenerator[int]:
         yield 1
         await gates.passing(gate)
         yield self.value

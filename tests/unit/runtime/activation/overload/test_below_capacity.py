@@ -30,7 +30,7 @@ async def count_timeouts(node: Node, load: float, wait: float, costs: list[float
 
     rng = random.Random(1)
     arrivals = sorted(rng.uniform(0, sum(costs) / load) for _ in costs)
-    return sum(await asyncio.gather(*map(times_out, range(len(costs)), arrivals, costs)))
+    return sum(await asyncio.gather(*map(times_out, range(len(costs)), arrivals, costs, strict=True)))
 
 
 @pytest.mark.parametrize(("is_remote", "seed"), [(False, 1), (False, 2), (True, 3)])

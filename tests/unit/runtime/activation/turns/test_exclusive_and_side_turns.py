@@ -38,12 +38,12 @@ class Desk(Actor):
         self.value = value
 
     @handler(read_only=True)
-    async def subscribe(self, gate: str) -> AsyncGenerator[int, None]:
+    async def subscribe(self, gate: str) -> AsyncGenerator[int]:
         yield self.value
         await gates.passing(gate)
         yield self.value
 
-    async def stream(self, gate: str) -> AsyncGenerator[int, None]:
+    async def stream(self, gate: str) -> AsyncGenerator[int]:
         yield self.value
         await gates.passing(gate)
         yield self.value

@@ -38,7 +38,7 @@ async def until(condition: Callable[[], object]) -> None:
 class LoopWorker:
     """Does on the test's event loop what `WorkerProcess` does with a process."""
 
-    def __init__(self, lab: "LoopLab", name: str) -> None:
+    def __init__(self, lab: LoopLab, name: str) -> None:
         self.lab = lab
         self.name = name
         self.starts = 0

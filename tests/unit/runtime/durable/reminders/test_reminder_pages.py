@@ -89,7 +89,7 @@ async def test_reminders_survive_failed_turns_failed_saves_and_restarts(node: No
         store.is_full = chance.random() < 0.15
         try:
             await diary.change(due, chance.random() < 0.15)
-        except (LookupError, StoreError):
+        except LookupError, StoreError:
             pass
         else:
             model = {number: when for number, when in (model | due).items() if when is not None}

@@ -1,5 +1,7 @@
 """The page at ``/docs``, as the server sends it. tests/integration/web/test_gateway_docs.py uses it in a browser."""
 
+# ruff: noqa: UP037 - users quote annotations too
+
 from html import unescape
 from typing import Annotated, Any, Literal
 

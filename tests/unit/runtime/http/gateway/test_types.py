@@ -1,5 +1,7 @@
 """The hints that applications have: what the gateway reads, what it writes, and what a wrong body costs."""
 
+# ruff: noqa: UP037 - users quote annotations too
+
 import base64
 import json
 import time

@@ -6,7 +6,7 @@ import asyncio
 import pickle
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import pytest
 
@@ -16,15 +16,13 @@ from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import now, on_one_node
 from tests.unit.runtime.troubles import Trouble, TroubledStore
 
-T = TypeVar("T")
-
 
 @dataclass
 class Mail:
     to: str
 
 
-async def taken(queue: Queue[T]) -> T:
+async def taken[T](queue: Queue[T]) -> T:
     async with queue.take() as item:
         return item
 
