@@ -16,7 +16,7 @@ from pathlib import Path
 
 from starlette.responses import HTMLResponse
 
-from .docs_types import alternatives, as_json, choices, example, field_text, name_of, type_text
+from .docs_types import alternatives, as_json, choices, description, example, field_text, name_of, type_text
 from .json_types import Schema
 from .problems import Problem
 
@@ -119,7 +119,7 @@ def _handler(title: str, path: str, post: Schema, named: Schema) -> str:
         body = named[name_of(_schema_of(post["requestBody"]))]
         for name, schema in body["properties"].items():
             control = _control(name, schema, named, is_required=name in body.get("required", ()))
-            fields.append(_label(name, field_text(body, name), control, schema.get("description", "")))
+            fields.append(_label(name, field_text(body, name), control, description(schema)))
     header_fields = [
         _label(
             one["name"], "", f'<input data-place="header" name="{one["name"]}">', one["description"].replace("`", "")
@@ -184,7 +184,7 @@ def _table(rows: Iterable[tuple[str, str]]) -> str:
 
 def _fields(record: Schema) -> list[tuple[str, str]]:
     fields = record.get("properties", {}).items()
-    return [(name, f"{field_text(record, name)}\n{one.get('description', '')}".rstrip()) for name, one in fields]
+    return [(name, f"{field_text(record, name)}\n{description(one)}".rstrip()) for name, one in fields]
 
 
 def _schema_of(part: Schema) -> Schema:

@@ -48,6 +48,17 @@ def field_text(record: Schema, name: str) -> str:
     return f"{type_text(schema)} (optional)"
 
 
+def description(schema: Schema) -> str:
+    """Return a field's description, and those of the parts that have no entry of their own among the types."""
+    lines = [schema.get("description", "")]
+    inner = _inner(schema)
+    lines += map(description, _members(schema) if inner is None else [inner])
+    for name, field in schema.get("properties", {}).items():
+        if text := description(field):
+            lines.append(f"{name}: {text}")
+    return "\n".join(filter(None, lines))
+
+
 def as_json(value: Any) -> str:
     """Return JSON text in which letters of all languages stay readable."""
     return json.dumps(value, ensure_ascii=False)
@@ -87,13 +98,19 @@ def example(schema: Schema, named: Schema, around: tuple[str, ...] = ()) -> Any:
         item = example(schema["items"], named, around)
         return list[Any]() if item is None else [item]
     if "properties" in schema:
-        return {name: example(schema["properties"][name], named, around) for name in schema.get("required", ())}
+        needed = {name: one for name, one in schema["properties"].items() if _is_needed(schema, name)}
+        return {name: example(one, named, around) for name, one in needed.items()}
     return _EMPTY.get(str(schema.get("type")))
 
 
 def name_of(reference: Schema) -> str:
     """Return the name of the type to which a schema refers."""
     return str(reference["$ref"]).rpartition("/")[2]
+
+
+def _is_needed(record: Schema, name: str) -> bool:
+    """Return whether an example must have a field. A constant may be the tag of a union, which needs it in any case."""
+    return name in record.get("required", ()) or len(choices(record["properties"][name])) == 1
 
 
 def _bare_text(schema: Schema) -> str:
@@ -108,14 +125,18 @@ def _bare_text(schema: Schema) -> str:
     if "properties" in schema:
         return "{" + ", ".join(f"{name}: {field_text(schema, name)}" for name in schema["properties"]) + "}"
     if (inner := _inner(schema)) is not None:
-        text = type_text(inner)
-        return f"{schema.get('type', 'object')} of {text if text.isidentifier() else f'({text})'}"
+        keys = f" by {_operand(type_text(schema['propertyNames']))}" if "propertyNames" in schema else ""
+        return f"{schema.get('type', 'object')} of {_operand(type_text(inner))}{keys}"
     return str(schema.get("format") or schema.get("contentEncoding") or schema.get("type", "any"))
 
 
 def _grouped(text: str, schema: Schema) -> str:
     """Put the text of a union or a collection in parentheses, so that what follows is not read as a part of it."""
     return f"({text})" if _members(schema) or _inner(schema) is not None else text
+
+
+def _operand(text: str) -> str:
+    return text if text.isidentifier() else f"({text})"
 
 
 def _members(schema: Schema) -> list[Schema]:

@@ -2,11 +2,14 @@
 
 # ruff: noqa: UP037 - users quote annotations too
 
+import json
+import re
 from html import unescape
 from typing import Annotated, Any, Literal
 
+import msgspec
 import pytest
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, TypeAdapter
 from starlette.exceptions import HTTPException
 
 from ringcast import Actor, Node
@@ -38,6 +41,33 @@ class Desk(Actor, expose=True):
     ) -> None: ...
 
 
+class Card(BaseModel):
+    kind: Literal["card"] = "card"
+    tip: int = 0
+
+
+class Cash(BaseModel):
+    kind: Literal["cash"] = "cash"
+
+
+class Parcel(msgspec.Struct):
+    grams: Annotated[int, msgspec.Meta(description="With the box")]
+
+
+Payment = Annotated[Card | Cash, Field(discriminator="kind")]
+
+
+class Till(Actor, expose=True):
+    async def sell(
+        self,
+        payment: Payment,
+        parcel: Parcel,
+        sizes: dict[Literal["s", "m"], int],
+        codes: list[Annotated[str, Field(description="As on the label")]],
+        note: Annotated[str, Field(description="For the <courier>")] | None = None,
+    ) -> None: ...
+
+
 @pytest.fixture(scope="module")
 def node() -> Node:
     return Node(discovery=[])
@@ -63,6 +93,20 @@ async def test_types_read_as_they_are_declared(node: Node) -> None:
     assert "string [length ≥ 1]\nIts &lt;own&gt; name" in page
     assert '{"name": "", "children": []}</textarea>' in unescape(page)
     assert 'id="sign-in"' not in page
+
+
+async def test_the_parts_of_a_type_keep_their_descriptions_and_keys(node: Node) -> None:
+    page = (await browser(app=gateway(node, [Till], authenticate=None)).get("/docs")).text
+    for text in ("grams: With the box", "As on the label", "For the &lt;courier&gt;"):
+        assert f"<small>{text}</small>" in page
+    assert '<code>object of integer by ("s" | "m")</code>' in unescape(page)
+
+
+async def test_the_example_of_a_tagged_union_is_valid(node: Node) -> None:
+    page = (await browser(app=gateway(node, [Till], authenticate=None)).get("/docs")).text
+    [text] = re.findall(r'name="payment"[^>]*>([^<]*)</textarea>', page)
+    assert json.loads(unescape(text)) == {"kind": "card"}
+    assert TypeAdapter[Any](Payment).validate_json(unescape(text)) == Card()
 
 
 @pytest.mark.parametrize("path", ["/docs", "/docs/"])
