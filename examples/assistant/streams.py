@@ -21,14 +21,18 @@ async def as_ag_ui(run: RunHandle[str]) -> AsyncIterator[str]:
 async def as_text(run: RunHandle[str], after: str | None) -> AsyncIterator[str]:
     """Send each piece of text with its step, behind a position. A piece of None says that its step begins again."""
     problem = ""
+    results: list[str] = []
     try:
         async for event in run.follow(after=after):
             if event.is_restart or event.item["type"] == "TEXT_MESSAGE_CONTENT":
                 piece = None if event.is_restart else event.item["delta"]
                 yield f"id: {event.position}\ndata: {json.dumps([event.step, piece])}\n\n"
+            elif event.item["type"] == "CUSTOM":  # what the tools of a stopped answer have done, from chats.py
+                results = event.item["value"]
         await run.result()
     except NodeStopped:
         return
     except Exception as error:
-        problem = "Stopped." if await run.status() == "cancelled" else str(error).partition("\n")[0]
+        is_stopped = await run.status() == "cancelled"
+        problem = " ".join(["Stopped.", *results]) if is_stopped else str(error).partition("\n")[0]
     yield f"event: end\ndata: {json.dumps(problem)}\n\n"

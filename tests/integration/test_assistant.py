@@ -131,7 +131,7 @@ async def test_a_stopped_answer_stays_in_the_history(monkeypatch: pytest.MonkeyP
 async def test_whenever_a_refund_is_stopped_its_followers_hear_whether_it_was_paid() -> None:
     from pydantic_ai import Agent
 
-    from examples.assistant import agent, chats, refunds
+    from examples.assistant import agent, chats, refunds, streams
 
     outcomes: set[int] = set()
     async with cluster(2, provide={Agent: agent.open_agent, refunds.Database: refunds.open_database}) as c:
@@ -148,6 +148,8 @@ async def test_whenever_a_refund_is_stopped_its_followers_hear_whether_it_was_pa
             [told] = [event["value"] async for event in ag_ui.follow(run) if event["type"] == "CUSTOM"]
             paid = await c.ref(refunds.Refunds, str(wait_ms)).total()
             assert told == (["I have refunded 500 cents, and 500 in all."] if paid else []), wait_ms
+            *_, end = [line async for line in streams.as_text(run, None)]
+            assert end == f"event: end\ndata: {json.dumps(' '.join(['Stopped.', *told]))}\n\n"
             outcomes.add(paid)
     assert outcomes == {0, 500}
 
