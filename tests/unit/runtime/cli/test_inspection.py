@@ -190,7 +190,21 @@ async def test_plan_takes_a_tilde_as_the_node_will(
         async with Node(discovery=[Seeds([first.address])], data_dir="~/new", **options) as new:
             assert planned["nodes"][-1]["id"] == new.id
     assert (tmp_path / "~").exists() == has_literal_folder
-    assert (tmp_path / "home/new").exists() != has_literal_folder
+    assert (tmp_path / "home/new/node").exists()
+    assert not (tmp_path / "~/new/node").exists()
+
+
+async def test_plan_refuses_a_tilde_as_the_node_will(
+    office: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "~/old").mkdir(parents=True)
+    (tmp_path / "~/old/node").touch()
+    result = await ringcast(office, "plan --seconds 1 --add-dir ~/old")
+    assert result.exit_code == 2
+    assert "literally called ~" in " ".join(result.error.split())
+    assert not (tmp_path / "home/old").exists()
 
 
 async def test_top_prints_all_tables_once(office: Node) -> None:
