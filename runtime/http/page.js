@@ -109,6 +109,7 @@ function branch(row) {
 const text = (label, key, show = String) => ({ label, key, show });
 const short = (label, key, show) => ({ label, key, show, kind: "short" });
 const number = (label, key, show = count) => ({ label, key, show, kind: "number" });
+const nodeName = id => [code(id), " ", overview.nodes.find(node => node.id === id)?.host];
 const reported = show => (value, node) => node.reason ? "–" : show(value);
 
 /** `selection` narrows a group's list to the runs that it counts, and that its command retries. */
@@ -173,7 +174,7 @@ const TABLES = {
   devices: {
     columns: [
       text("device", "device", code),
-      text("node", "node", code),
+      text("node", "node", nodeName),
       number("size", "size"),
       number("free", "free"),
       text("held by", "holders", names => names.map(name => el("p", {}, code(name)))),
@@ -239,7 +240,7 @@ const TABLES = {
     columns: [
       text("what", "event", (event, row) =>
         [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), " ", row.actor && link(row.actor), soft(withCommands(row.why))]),
-      text("node", "node", code),
+      text("node", "node", nodeName),
       number("times", "times"),
       number("last at", "at", clock),
     ],
@@ -457,6 +458,7 @@ function followHash() {
 const STATUSES = ["all", "queued", "running", "waiting", "blocked", "done", "failed", "cancelled"];
 const TYPED = ["id", "error", "group"], FILTERS = [...TYPED, "class", "status", "handler", "dead_lettered"];
 const NO_RUN = { of: "", row: "", unique_id: "" }, ANY_HANDLER = { handler: "", dead_lettered: "" };
+const RUNS = 20; // a search goes on until it has found this many
 const STEPS = 40; // shown of a run until the reader asks for all: the first and the latest
 const REST = 4; // a search may read a whole index, so the next one waits for this multiple of its duration
 let view = {}; // the filters, and the run that is open
@@ -575,10 +577,17 @@ async function loadRuns() {
   const load = query => fetch(`api/runs?${query}`, { signal })
     .then(response => response.json())
     .catch(() => ({ error: "The server does not answer." }));
-  const query = queryFor({ ...Object.fromEntries(FILTERS.map(name => [name, view[name]])), after: runPages.at(-1) });
+  const queryAfter = after => queryFor({ ...Object.fromEntries(FILTERS.map(name => [name, view[name]])), after });
+  const query = queryAfter(runPages.at(-1));
   const isSearch = TYPED.some(name => view[name]), began = Date.now();
   const isResting = isSearch && lastSearch?.query === query && began < lastSearch.until;
-  const list = isResting ? lastSearch.list : await load(query);
+  let list = isResting ? lastSearch.list : await load(query);
+  // A long search takes several requests. One that is repeated leaves its last result on the page meanwhile.
+  while (list.is_unfinished && list.runs.length < RUNS) {
+    if (lastSearch?.query !== query) patch($("runs"), list.runs.length && runTable({ runs: list.runs }), soft("Searching…"));
+    const next = await load(queryAfter(list.after));
+    list = { ...next, runs: list.runs.concat(next.runs ?? []) };
+  }
   if (signal.aborted) return;
   if (!isResting) lastSearch = { query, list, began, until: Date.now() + REST * (Date.now() - began) };
   const onlyMatch = view.id && list.runs?.length === 1 && list.runs[0];

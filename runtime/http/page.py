@@ -11,7 +11,14 @@ from starlette.responses import HTMLResponse
 # These patterns need to understand only the page's own files. They match literals in order to leave them unchanged.
 # A test checks that the script has no literal of another form.
 _NEEDLESS = {
-    "html": re.compile(r"\n(?P<literal></?(?:section|div|p|h2|form|main|meta|head|body)\b)"),
+    "html": re.compile(
+        r"""
+        \n(?=</?(?:section|div|p|h2|form|main|meta|head|body)\b)
+        | </p>(?=\n</?(?:section|div|p|ul|form)\b)    # these tags end a paragraph
+        | (?<==)"(?P<literal>[\w-]+)"                 # a value of one word needs no quotes
+        """,
+        re.VERBOSE,
+    ),
     "css": re.compile(
         r"""(?P<literal>"[^"]*") | /\*.*?\*/ | ;\s*(?=}) | (?<=[{};:,>])\s+ | \s+(?=[{}>])""", re.VERBOSE
     ),
@@ -23,7 +30,7 @@ _NEEDLESS = {
             | (?<=[=(?:>])[ ]?/(?![/*])[^/\n]+/       # a regular expression
         )
         | [ ]?//.* | /\*.*?\*/
-        | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()?&|<>*])
+        | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()\[?&|<>*!"`])
         | (?<!\w)\n | \n(?!\w) | [,;]\s*(?=})      # so each statement needs its semicolon
         | [ ](?=[+-][ ]) | (?<=[ ][+-])[ ](?![+-])
         """,
@@ -50,7 +57,7 @@ def _assembled() -> tuple[str, str]:
 
 
 def _source(suffix: str) -> str:
-    """Return a file without the comments and spaces that a browser does not need."""
+    """Return a file without the comments, spaces and quotes that a browser does not need."""
     lines = Path(__file__).with_name(f"page.{suffix}").read_text("utf-8").splitlines(keepends=True)
     text = "".join(line.lstrip(" ") for line in lines)
     return _NEEDLESS[suffix].sub(lambda match: match["literal"] or "", text)

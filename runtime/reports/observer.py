@@ -26,6 +26,8 @@ RATE_SPAN = 3.0
 HISTORY = 60
 RUNS_LISTED = 20
 ARGUMENTS_KEPT = 200
+SEARCH_SECONDS = 1.0
+"""After this time, a search returns what it has. So no number of runs makes a request time out."""
 
 _CONDITIONS = ("error", "group", "handler", "dead_lettered")
 """The fields of a query that take a `RunSelector`."""
@@ -62,6 +64,7 @@ class ClusterObserver:
         """Return the run of a ``class``, ``row`` and ``unique_id``, or else a page of runs.
 
         A page can be limited by any of ``class``, ``status``, ``id`` and `_CONDITIONS`. It begins ``after`` a place.
+        If the answer ``is_unfinished``, the search has run out of time, and can be continued behind its ``after``.
         """
         search = RunSearch(self._cluster, is_loose=True)
         if "unique_id" in query:
@@ -71,6 +74,7 @@ class ClusterObserver:
         chosen = {name: member for name, member in hosts.items() if query.get("class") in (None, "", name)}
         status = query.get("status") or None
         has_conditions = any(map(query.get, _CONDITIONS))
+        stopped_at = None
         if query.get("id"):
             matches = await search.all_with_id(chosen, query["id"])
             if has_conditions:
@@ -80,14 +84,16 @@ class ClusterObserver:
                 row for row in matches if status in (None, row["status"]) and row["place"] > query.get("after", "")
             ]
         elif has_conditions:
-            found = await search.newest_selected(chosen, _selector(query), query.get("after", ""), RUNS_LISTED + 1)
+            found, stopped_at = await search.newest_selected(
+                chosen, _selector(query), query.get("after", ""), RUNS_LISTED + 1, SEARCH_SECONDS
+            )
         else:
             found = await search.page(chosen, status, query.get("after"), RUNS_LISTED + 1)
-        after = found[RUNS_LISTED - 1]["place"] if len(found) > RUNS_LISTED else None
+        after = found[RUNS_LISTED - 1]["place"] if len(found) > RUNS_LISTED else stopped_at
         runs = found[:RUNS_LISTED]
         if self._shows_values:
             await self._add_arguments(search, runs)
-        return {"classes": list(hosts), "runs": runs, "after": after}
+        return {"classes": list(hosts), "runs": runs, "after": after, "is_unfinished": stopped_at is not None}
 
     async def _add_arguments(self, search: RunSearch, runs: list[Row]) -> None:
         """Give the runs that have an error their ``arguments``. Each takes a request, so the answers are kept."""

@@ -6,12 +6,14 @@ import shlex
 import time
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 from playwright.sync_api import Page, expect
 
-from ringcast import Actor, Concurrency, DurableActor, Node, NodeConfig, StoreError, handler, job, start, tell
+from ringcast import Actor, Backoff, Concurrency, DurableActor, Node, NodeConfig, StoreError, handler, job, start, tell
 from ringcast.errors import NOT_SENT
+from ringcast.runtime.durable.workflows.handles import listing
 from ringcast.stores import MemoryStore
 from tests.integration.web.processes import Commands, browser_page
 from tests.unit.runtime.cli.beside_nodes import invoke
@@ -34,10 +36,18 @@ class Desk(Actor, name="page.Desk"):
         await asyncio.sleep(600)
 
 
+def charge() -> None:
+    raise OSError("The Card is declined")
+
+
 class Trial(DurableActor[int], name="page.Trial"):
     @handler(resumable=True)
     async def expire(self) -> None:
         await self.context.sleep(36_000, name="free period")
+
+    @handler(resumable=True)
+    async def renew(self) -> None:
+        await self.context.step("charge", charge, tries=5, backoff=Backoff(first=3600, limit=3600))
 
 
 @pytest.fixture
@@ -128,6 +138,28 @@ async def test_filters_combine_and_survive_a_reload(node: Node) -> None:
     await browse(node, look)
 
 
+async def test_a_search_may_take_longer_than_a_request(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    read_history = listing.live_runs
+
+    async def read_slowly(*arguments: Any) -> Any:
+        await asyncio.sleep(0.6)
+        return await read_history(*arguments)
+
+    def look(page: Page) -> None:
+        page.fill("#run-error", "card")
+        page.keyboard.press("Enter")
+        expect(page.locator("#runs")).to_contain_text("Searching…")
+        expect(page.locator("#runs")).to_contain_text("Searched at")
+        expect(page.locator("#runs tbody tr")).to_contain_text(["'last'", "'first'"])
+
+    await start(node.ref(Trial, "first").renew)
+    for key in range(10 * listing.CALLS_AT_ONCE):
+        await start(node.ref(Trial, key).expire)
+    await start(node.ref(Trial, "last").renew)
+    monkeypatch.setattr(listing, "live_runs", read_slowly)
+    await browse(node, look)
+
+
 async def test_all_findings_can_be_read_and_their_links_work(node: Node) -> None:
     keys = ["k" * 300, "two  spaces", *"abcde"]
 
@@ -179,8 +211,9 @@ def test_a_page_that_opens_after_a_loss_names_the_node(tmp_path: Path) -> None:
     with browser_page() as page, Commands(tmp_path) as commands:
         first = commands.start("up", "outage", "--alone")
         _, lost = (commands.start("up", "outage", f"--seed={first['address']}") for _ in range(2))
-        dashboard = commands.start("dashboard", "--node", first["address"])
         lost["process"].kill()
         time.sleep(2)
+        # One that had started earlier would have seen the node itself, and remember it for a minute.
+        dashboard = commands.start("dashboard", "--node", first["address"])
         page.goto(dashboard["url"])
         expect(page.locator("#todo li", has_text="is gone")).to_contain_text(lost["node"])

@@ -2,10 +2,13 @@
 
 import asyncio
 import time
+from typing import Any
 
 import pytest
 
 from ringcast import Backoff, Concurrency, DurableActor, handler, job, start, tell, using
+from ringcast.runtime.durable.workflows.handles import listing
+from ringcast.runtime.reports import observer
 from ringcast.testing import cluster, simulated
 from tests.job_paths import job_path as job_path
 from tests.unit.runtime.reports import office
@@ -159,3 +162,36 @@ async def test_a_waiting_workflow_is_found_by_its_error_and_by_its_inactive_acto
         found = await why(c.node(0), "Parcel a")
         assert (found["state"], [one["id"] for one in found.get("runs", ())]) == ("inactive", [run["unique_id"]])
         assert [label for label, _ in found["lines"]] == ["why there", "run", "step"]
+
+
+@pytest.mark.parametrize("seconds", [0, 0.3, 60])
+@simulated
+async def test_a_long_search_is_continued_and_misses_nothing(seconds: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    read_history = listing.live_runs
+
+    async def read_slowly(*arguments: Any) -> Any:
+        await asyncio.sleep(0.3)
+        return await read_history(*arguments)
+
+    monkeypatch.setattr(listing, "live_runs", read_slowly)
+    monkeypatch.setattr(observer, "SEARCH_SECONDS", seconds)
+    async with cluster(2, hosts=HOSTS) as c:
+        expected = []
+        for number in range(90):
+            if number % 3:
+                await start(c.ref(Parcel, number).rest)
+            elif number % 2:
+                expected.append((await c.enqueue(mail, "acme")).id)
+            else:
+                expected.append(f"shipment {number}")
+                await start(using(c.ref(Parcel, number), idempotency_key=expected[-1]).ship)
+            await asyncio.sleep(0.1)
+        for node in c.nodes:
+            pages = [await runs(node, error="error:")]
+            while pages[-1]["after"]:
+                pages.append(await runs(node, error="error:", after=pages[-1]["after"]))
+            found = [run for page in pages for run in page["runs"]]
+            # The nodes' clocks differ, so the newest run need not be the last one that was started.
+            assert sorted(run["id"] for run in found) == sorted(expected)
+            assert found == sorted(found, key=lambda run: run["began"], reverse=True)
+            assert pages[0]["is_unfinished"] == (seconds < 1)
