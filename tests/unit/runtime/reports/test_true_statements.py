@@ -8,11 +8,12 @@ import pytest
 
 from ringcast import Backoff, Concurrency, DurableActor, handler, job, start, tell, using
 from ringcast.runtime.durable.workflows.handles import listing
-from ringcast.runtime.reports import observer
+from ringcast.runtime.reports import attention, observer
+from ringcast.runtime.reports.rates import Load
 from ringcast.testing import cluster, simulated
 from tests.job_paths import job_path as job_path
 from tests.unit.runtime.reports import office
-from tests.unit.runtime.reports.office import Clerk, Ledger, overview, runs, why
+from tests.unit.runtime.reports.office import Clerk, Ledger, overview, report, runs, why
 
 HOSTS = [__name__, office.__name__]
 
@@ -86,6 +87,20 @@ async def test_a_loss_is_reported_for_a_minute_although_nobody_has_watched() -> 
         assert (finding["rule"], finding["node"]) == ("gone", lost)
         await asyncio.sleep(61)
         assert (await overview(c.node(0)))["summary"] == "2 nodes, all agree; all is well"
+
+
+@pytest.mark.parametrize("host", ["gpu-1", None])
+@simulated
+async def test_a_finding_names_the_host_of_its_node_if_that_is_known(host: str | None) -> None:
+    async with cluster(1, hosts=HOSTS) as c:
+        found = await report(c.node(0))
+    found["disk_fault"] = "no space"
+    node = found["id"]
+    member: Any = {"id": node, "address": "10.0.0.5:7400", "leaving": False, "host": host}
+    [finding] = attention.of_cluster([(member, Load(found, found))], agreed=True)
+    name = f"{node} on gpu-1" if host else node
+    assert finding["what"] == f"The disk of node {name} (10.0.0.5:7400) fails: no space"
+    assert f"`ringcast drain {node}`" in finding["detail"]
 
 
 @simulated
