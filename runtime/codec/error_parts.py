@@ -178,6 +178,8 @@ def _without_traceback(content: list[object]) -> list[object]:
 
 def has_custom_reduce(cls: type[BaseException]) -> bool:
     """Return whether `cls` overrides the built-in ``__reduce__``."""
+    if cls.__reduce__ is BaseException.__reduce__:
+        return False
     definer = next(base for base in cls.__mro__ if "__reduce__" in vars(base))
     return definer.__module__ != "builtins"
 

@@ -14,19 +14,33 @@ import asyncio
 import contextlib
 import reprlib
 import socket
-import traceback
 from collections.abc import Callable, Iterator, Sequence
 from types import TracebackType
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from ringcast.errors import CallError, CodecError, RemoteError, RingcastError
 from ringcast.interpreter.frames import skip_modules
+from ringcast.interpreter.traceback_text import format_error
 
 from ...discovery.host_name import with_host
+from .copier import IMMUTABLE
 from .decoder import Decoder
 from .django_errors import MESSAGE_ATTRIBUTES, restore_messages
-from .error_parts import CAUSE, REMOTE_HEADING, RESTORED, EditedError, bare_parts, has_custom_reduce, own_notes
+from .error_parts import (
+    CAUSE,
+    REMOTE_HEADING,
+    RESTORED,
+    EditedError,
+    bare_parts,
+    content_of_error,
+    has_custom_reduce,
+    own_notes,
+    put_together_error,
+)
 from .extensions import Code
+
+if TYPE_CHECKING:
+    from .codec import Codec
 
 _CONTROL_FLOW = (
     asyncio.CancelledError,
@@ -158,6 +172,18 @@ def error_from_wire(wire: list[Any], codec: Serializer) -> BaseException:
     return _attach_traceback(error, str(wire[2]))
 
 
+def copy_of_failure(error: BaseException, node: str, codec: Codec) -> BaseException:
+    """Return what `error_from_wire` makes of a failure, for a caller on the same node. A simple one is not packed."""
+    cls = type(error)
+    is_simple = error.__cause__ is None and not is_control_flow(error) and not has_custom_reduce(cls)
+    if is_simple and codec.has_sent_as(cls, Code.EXCEPTION):
+        with contextlib.suppress(Exception):  # the wire form deals with whatever is unusual
+            args, attributes = content_of_error(error)
+            if IMMUTABLE.issuperset(map(type, (*args, *attributes.values()))):
+                return _attach_traceback(put_together_error(cls, [args, attributes]), _traceback(error, node))
+    return error_from_wire(error_to_wire(error, node, codec), codec)
+
+
 class _LeftOut(str):
     """Stands for a part of an exception that this process cannot rebuild; the text is the reason."""
 
@@ -221,7 +247,7 @@ def _traceback(error: BaseException, node: str) -> str:
         # The error was never raised. An overloaded node creates many of these, so skip the costly formatting.
         return f"{heading}\n{type(error).__module__}.{type(error).__qualname__}: {text_of(error)}\n"
     try:
-        text = "".join(traceback.format_exception(type(error), error, _skip_runtime_frames(error.__traceback__)))
+        text = format_error(error, _skip_runtime_frames(error.__traceback__))
     except Exception as failed:
         text = f"<its traceback cannot be printed: {type(failed).__name__}>\n"
     return f"{heading}\n{text}"
