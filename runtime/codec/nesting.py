@@ -10,6 +10,7 @@ from ringcast.errors import CodecError
 
 from ...discovery.messages.msgpack_check import check_msgpack
 from .explain import TOO_DEEP
+from .large_parts import is_few_large_parts
 
 MAX_DEPTH = 100
 """Maximum nesting of extensions. Each level uses stack at both ends: 40 kB in msgpack's decoder."""
@@ -23,7 +24,7 @@ _EMPTY_LIST = 0x90
 
 def check_levels(data: bytes) -> None:
     """Raise `CodecError` if msgpack cannot read its own output. It packs an empty container one level too deep."""
-    if _EMPTY_LIST in data or _EMPTY_DICT in data:
+    if not is_few_large_parts(data) and (_EMPTY_LIST in data or _EMPTY_DICT in data):
         try:
             check_msgpack(data)
         except ValueError:

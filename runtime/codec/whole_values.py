@@ -15,6 +15,8 @@ import msgpack
 
 from ringcast.errors import CodecError
 
+from .large_parts import is_few_large_parts
+
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
 _REUSED_BYTES = 4096
@@ -31,7 +33,12 @@ class WholeValueCheck:
 
     def checked(self, data: bytes) -> bytes:
         """Return `data`, or raise `CodecError` unless it is exactly one value."""
-        reader = self._reused_reader if len(data) <= _REUSED_BYTES else _reader(len(data))
+        if len(data) <= _REUSED_BYTES:
+            reader = self._reused_reader
+        elif is_few_large_parts(data):
+            return data
+        else:
+            reader = _reader(len(data))
         end = reader.tell() + len(data)
         reader.feed(data)
         try:

@@ -253,7 +253,7 @@ class RowFormat:
                 return with_pages(state, paged.prefix, paged.reminder_count)
             if len(payload) > len(packed):
                 return with_stamp_in_reminders(payload, len(packed) - 1, self._stamp.packed)
-        return packed[:-1] + self._stamp_as_reminders
+        return b"".join((memoryview(packed)[:-1], self._stamp_as_reminders))  # a slice of bytes would be a copy
 
     def without_own_stamp(self, payload: bytes) -> bytes | None:
         """Return a payload as `pack` has made it, if it has no reminders and was saved under this code's types."""
