@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ..activation.context.activation_context import cell_of
+from ..stores.item_ranges import ItemRange, RangeItems, read_small_ranges
 from ..stores.sorted_items import SortedItems
 from ..stores.versions import versions_of
 from .shared import shared_of
@@ -116,6 +117,11 @@ class StoredItems(Items):
     def stage(self, changes: tuple[tuple[str, bytes | None], ...]) -> None:
         """Write changes with the running turn's own save. Unlike after `set`, reads see them only afterwards."""
         self._cell.require_transaction("context.save()").items += changes
+
+    async def all_if_few(self) -> RangeItems:
+        """Return all stored items whose keys are ASCII, or None if they are too many for a small range."""
+        [found] = await read_small_ranges(self._store, [ItemRange(self._row, " ", "\x7f")])
+        return found
 
     async def version(self) -> int | None:
         """See `Items`."""

@@ -31,6 +31,9 @@ BUFFER_BYTES = 800
 RECENT_BYTES = 256 << 10
 """Bytes of recently used values that a part of a dict keeps in memory."""
 
+READ_AHEAD_AT = 2
+"""At this many reads from the store, a small part reads all its values. So a single read stays cheap."""
+
 
 class Part(Actor, ABC, name="ringcast:Part"):
     """The messages of a part. Keys are given as their `key_text`. `limits` are a cache's ``(ttl, max_bytes)``."""
@@ -141,6 +144,10 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         self._recent = Lru[str]()
         """Values that were read from the items."""
         self._is_guarded = False
+        self._misses = 0
+        """How many reads have needed the store, counted anew when a small part has dropped several values."""
+        self._is_small = False
+        """Whether the last try to read all values has found them few enough."""
 
     def initial_state(self) -> dict[str, Any]:
         """Start with an empty buffer."""
@@ -159,6 +166,9 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         buffered: str | None = self.state["buffer"].get(key)
         return self._recent.get(key) if buffered is None else buffered.encode("latin-1")
 
+    def _all_in_memory(self, keys: list[str]) -> dict[str, bytes]:
+        return {key: value for key in keys if (value := self._in_memory(key)) is not None}
+
     def _buffered(self) -> dict[str, bytes]:
         return {key: text.encode("latin-1") for key, text in self.state["buffer"].items()}
 
@@ -169,12 +179,24 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
     async def _read(self, keys: list[str]) -> dict[str, bytes]:
         if not self._is_guarded:
             await self._guard()
-        found = {key: value for key in keys if (value := self._in_memory(key)) is not None}
+        found = self._all_in_memory(keys)
+        if len(found) < len(keys):
+            self._misses += 1
+            if self._misses == READ_AHEAD_AT:
+                await self._read_ahead()
+                found = self._all_in_memory(keys)
         if len(found) < len(keys):
             for key, value in (await self._items.find([key for key in keys if key not in found])).items():
                 found[key] = value
                 self._recent.set(key, value, RECENT_BYTES)
         return found
+
+    async def _read_ahead(self) -> None:
+        """Read all values into memory if they are few, which costs little more than reading one."""
+        stored = await self._items.all_if_few()
+        self._is_small = stored is not None
+        for key, value in stored or ():
+            self._recent.set(key, value, RECENT_BYTES)
 
     async def set(self, *keys_and_values: Any) -> None:
         """Store small values, each after its key. Unlike a dict, such arguments need no copy in a local call."""
@@ -210,6 +232,8 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         """Write changes, which include the whole buffer, with this turn's save."""
         for key in changes if self._recent.size else ():
             self._recent.discard(key)
+        if self._is_small and len(changes) > READ_AHEAD_AT:
+            self._misses = 0
         self.state["buffer"].clear()
         items.stage(tuple(changes.items()))
 
