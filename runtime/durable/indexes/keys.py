@@ -206,7 +206,10 @@ def _parts(value: object) -> str:
             "None has no order by itself: an actor whose value is None is not in the index. "
             "As a part of a tuple it sorts first"
         )
-    text = _part(cast("object", value) if isinstance(value, tuple) else (value,), VALUE_BYTES_MAX + 2)[1:-1]
+    if isinstance(value, tuple):
+        text = _part(cast("object", value), VALUE_BYTES_MAX + 2)[1:-1]  # without the tuple's own letter and end
+    else:
+        text = _part(value, VALUE_BYTES_MAX)
     if len(text.encode()) > VALUE_BYTES_MAX:
         raise ValueError(_TOO_LONG)
     return text
