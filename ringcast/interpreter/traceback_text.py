@@ -6,6 +6,7 @@ and parses the line, which takes longer than a whole local call.
 
 from __future__ import annotations
 
+import contextlib
 import sys
 import traceback
 from types import CodeType, TracebackType
@@ -31,7 +32,18 @@ def format_error(error: BaseException, raised: TracebackType | None) -> str:
     is_chained = error.__cause__ is not None or (error.__context__ is not None and not error.__suppress_context__)
     if is_chained or isinstance(error, _SPECIAL_ERRORS) or hasattr(sys, "tracebacklimit"):
         return "".join(traceback.format_exception(type(error), error, raised))
-    return _stack_text(raised) + "".join(traceback.format_exception_only(error))
+    return _stack_text(raised) + _last_lines(error)
+
+
+def _last_lines(error: BaseException) -> str:
+    """Return the text below the frames. For most errors, that is only the class and the message."""
+    if not isinstance(error, SyntaxError | ImportError) and not hasattr(error, "__notes__"):
+        with contextlib.suppress(Exception):  # the standard library has a text for a `__str__` that raises
+            cls = type(error)
+            module = "" if cls.__module__ in ("builtins", "__main__") else cls.__module__ + "."
+            message = str(error)
+            return f"{module}{cls.__qualname__}{': ' if message else ''}{message}\n"
+    return "".join(traceback.format_exception_only(error))
 
 
 def _stack_text(raised: TracebackType | None) -> str:

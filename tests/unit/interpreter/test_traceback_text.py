@@ -57,6 +57,20 @@ def bad_syntax(number):
     compile(f"{number} +", "<text>", "eval")
 
 
+class Silent(Exception):
+    class Unprintable(Exception):
+        def __str__(self):
+            raise TypeError
+
+
+def own_class(number):
+    raise [Silent(), Silent(""), Silent(number), Silent.Unprintable()][number]
+
+
+def misspelt_import(number):
+    from os import getcwdd  # noqa: F401
+
+
 def deep(number, levels=2 * traceback_text.FRAMES_MAX):
     return deep(number, levels - 1) if levels else plain(number)
 
@@ -73,7 +87,7 @@ def check(function, number):
     "function",
     [
         *(plain, at_two_places_of_a_line, with_note, with_cause, with_context, without_context),
-        *(group, misspelt_name, misspelt_attribute, bad_syntax, deep),
+        *(group, misspelt_name, misspelt_attribute, bad_syntax, own_class, misspelt_import, deep),
     ],
 )
 def test_the_text_is_that_of_the_standard_library(function):

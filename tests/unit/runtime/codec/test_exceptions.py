@@ -294,8 +294,9 @@ def test_an_exception_whose_traceback_cannot_be_printed_still_arrives(
         raise RuntimeError("no")
 
     monkeypatch.setattr(traceback, "format_exception", broken)
-    monkeypatch.setattr(traceback, "format_exception_only", broken)
-    back: Any = over_the_wire(Plain("x"), codec)
+    error = Plain("x")
+    error.__context__ = KeyError("only a chain is left to `format_exception`")
+    back: Any = over_the_wire(error, codec)
     assert type(back) is Plain
     assert "cannot be printed: RuntimeError" in vars(back)["remote_traceback"]
 
