@@ -10,9 +10,8 @@ import contextlib
 import sys
 import traceback
 from types import CodeType, TracebackType
-from typing import TypeAlias
 
-_Place: TypeAlias = tuple[str, CodeType, int, int]
+type _Place = tuple[str, CodeType, int, int]
 """A frame's file, code, instruction and line. The file is needed because code of different files can be equal."""
 
 STACKS_MAX = 256
