@@ -62,7 +62,7 @@ class Model:
             tokens = self._session.run(None, inputs)[0]
         except Exception as error:  # onnxruntime's own exceptions have no common base class
             raise RuntimeError(f"the model has failed: {error}") from error
-        sums = (tokens * mask[:, :, None]).sum(axis=1)
+        sums: Vectors = (tokens * mask[:, :, None]).sum(axis=1)
         return np.asarray(sums / np.linalg.norm(sums, axis=1, keepdims=True), np.float32)
 
 

@@ -53,7 +53,6 @@ def split_pairs(text: str, *, values_have_spaces: bool = False) -> list[tuple[st
     """
     name_char = "[^,=]" if values_have_spaces else r"[^\s,=]"
     value_char = rf"(?!\s+{_NEXT_NAME})[^,]" if values_have_spaces else r"[^\s,]"
-    # No possessive quantifiers: early versions of Python 3.11 get them wrong beside a lookahead.
     item = re.compile(
         rf"""
         (?P<name> {_QUOTED} | (?![{QUOTES}]) (?: :{_QUOTED} | {name_char} )+ )

@@ -58,7 +58,7 @@ class _WithoutGil:
     def pytest_runtest_call(self) -> Generator[None, object, object]:
         """Check after each test, because any import may switch the GIL on."""
         result = yield
-        is_gil_on = getattr(sys, "_is_gil_enabled", lambda: True)()
+        is_gil_on = sys._is_gil_enabled()
         assert not is_gil_on, "the GIL is on: use free-threaded Python, and set PYTHON_GIL=0"
         return result
 

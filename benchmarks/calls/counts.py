@@ -72,7 +72,7 @@ class Counter:
 
     def trace(self) -> None:
         """Count instructions from now on, in this thread."""
-        sys._getframe().f_trace_opcodes = True  # since 3.12, opcode events are off until some frame requests them
+        sys._getframe().f_trace_opcodes = True  # opcode events are off until some frame requests them
         sys.settrace(self.instructions)
 
     def instructions(self, frame: FrameType, event: str, _: object) -> Any:
@@ -86,7 +86,7 @@ class Counter:
                 is_own = self._is_own[path] = path.startswith(OWN)
             if not is_own:
                 return None
-            frame.f_trace = self.instructions  # set first, because 3.13 checks for a trace function
+            frame.f_trace = self.instructions  # set first, because the next line checks for a trace function
             frame.f_trace_opcodes = True
             frame.f_trace_lines = False
         return self.instructions

@@ -23,7 +23,6 @@ class Peer:
     """Another system.
 
     Attributes:
-        minor: The oldest minor version of Python 3 that it supports.
         packages: From PyPI. By default the one of its name and version.
         npm: The package that has its server, in the peer's version.
         shared: The packages that it gets in the same versions as ringcast.
@@ -31,7 +30,6 @@ class Peer:
 
     name: str
     version: str
-    minor: int
     packages: tuple[str, ...] = ()
     npm: str = ""
     shared: tuple[str, ...] = ("uvloop", "pydantic")
@@ -61,17 +59,13 @@ class Peer:
 
     def install(self) -> bool:
         """Make the environment, and return whether that worked."""
-        base = _python(self.minor)
-        if base is None:
-            print(f"{self.name} needs Python 3.{self.minor}: put python3.{self.minor} on the path", file=sys.stderr)
-            return False
         if self.npm and shutil.which("npm") is None:
             print(f"{self.name} needs npm, which installs its server", file=sys.stderr)
             return False
         packages = list(self.packages or [f"{self.name}=={self.version}"])
         packages += [f"{shared}=={version(shared)}" for shared in self.shared]
         steps = [
-            [base, "-m", "venv", "--clear", str(self.folder)],
+            [sys.executable, "-m", "venv", "--clear", str(self.folder)],
             [str(self.python), "-m", "pip", "install", "-q", "--no-compile", *packages],
         ]
         if self.npm:
@@ -83,31 +77,22 @@ class Peer:
 
 
 PEERS = {
-    "casty": Peer("casty", "0.30.2", 13),
-    "xoscar": Peer("xoscar", "0.12.2", 11),
+    "casty": Peer("casty", "0.30.2"),
+    "xoscar": Peer("xoscar", "0.12.2"),
 }
 PAGE_PEERS = {
-    "pykka": Peer("pykka", "4.5.0", 11),
-    "dask": Peer("dask", "2026.11.0", 11, ("distributed==2026.11.0",)),
+    "pykka": Peer("pykka", "4.5.0"),
+    "dask": Peer("dask", "2026.11.0", ("distributed==2026.11.0",)),
 }
 """Only ``page`` compares with these, and installs them."""
-QUIX = Peer("quixstreams", "3.28.1", 11, shared=())
+QUIX = Peer("quixstreams", "3.28.1", shared=())
 """It uses no event loop, and requires an older pydantic."""
 _RESTATE = f"@restatedev/restate-server-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
 DURABLE_PEERS = {
-    "dbos": Peer("dbos", "3.9.0", 11),
-    "restate": Peer("restate", "1.7.12", 11, ("restate-sdk[serve]==1.5.5", "aiohttp"), _RESTATE),
+    "dbos": Peer("dbos", "3.9.0"),
+    "restate": Peer("restate", "1.7.12", ("restate-sdk[serve]==1.5.5", "aiohttp"), _RESTATE),
 }
 """``durable`` installs these when a row needs them."""
-
-
-def _python(minor: int) -> str | None:
-    if sys.version_info >= (3, minor):
-        return sys.executable
-    candidates = [shutil.which(f"python3.{minor}"), *Path.home().glob(f".pyenv/versions/3.{minor}.*/bin/python")]
-    # pyenv's stand-in on the path fails unless that version is selected.
-    working = (one for one in candidates if one and not subprocess.run([one, "-V"], capture_output=True).returncode)
-    return next(map(str, working), None)
 
 
 def main(arguments: list[str]) -> int:

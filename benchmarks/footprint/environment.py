@@ -19,6 +19,4 @@ _SYSTEMS = (
 # ringcast itself is imported from a checkout.
 _FOR_RINGCAST = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
 
-DJANGO = Peer(
-    "Django", DJANGO_VERSION, 12, (*_FOR_THE_PROJECT, *_SYSTEMS, *_FOR_RINGCAST), shared=("uvloop", "asyncpg")
-)
+DJANGO = Peer("Django", DJANGO_VERSION, (*_FOR_THE_PROJECT, *_SYSTEMS, *_FOR_RINGCAST), shared=("uvloop", "asyncpg"))

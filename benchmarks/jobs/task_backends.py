@@ -156,7 +156,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--tasks", type=int, default=2000, help="the size of a burst; default 2,000")
     options = parser.parse_args(arguments)
     if find_spec("django_tasks_db") is None or find_spec("django.tasks") is None:
-        parser.error("install 'django>=6' and django-tasks-db, which need Python 3.12 or later")
+        parser.error("install 'django>=6' and django-tasks-db")
 
     peer = measure(DATABASE, options.processes, options.tasks)
     results = {

@@ -1,6 +1,6 @@
 """Measure the tables of the manual, and write them with the chart and the README's figures.
 
-Use an idle machine and an optimized build of Python 3.13 or later; the peers are installed for the same build. Each
+Use an idle machine and an optimized build of Python; the peers are installed for the same build. Each
 table runs in a network namespace that has only a loopback interface, and is written as soon as it is complete. A table
 that fails stays unchanged, the others are still measured, and the exit code is 1.
 """
@@ -123,8 +123,6 @@ def _describe_machine() -> str:
 
 
 def _install(peer: Peer) -> None:
-    if sys.version_info < (3, peer.minor):
-        raise RuntimeError(f"{peer.name} needs Python 3.{peer.minor} or later, and must run on ringcast's Python")
     if not peer.has_this_python() and not (peer.install() and peer.has_this_python()):
         raise RuntimeError(f"{peer.name} could not be installed for {sys.executable}")
 

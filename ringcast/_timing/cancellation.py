@@ -1,40 +1,17 @@
 """Waits across cancellations, and copes with code that loses one.
 
-On Python 3.11, `asyncio.wait_for` returns normally if it is cancelled just as its work ends. The Redis driver sends
-every command through it, and so may an application's store, handler or callback. A loop around such code goes on, and
-whoever has cancelled it would wait forever.
+An application's store, handler or callback may swallow a cancellation. A loop around such code goes on, and whoever has
+cancelled it would wait forever.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 REPEAT = 1.0
 """Seconds between further cancellations of a task that does not end."""
-
-
-@contextlib.contextmanager
-def heeding_cancellation() -> Generator[Callable[[], None]]:
-    """Raise `CancelledError` at the end of the block if the task was cancelled in it. The value checks earlier.
-
-    Do not use it around an application's code, which can leave its task marked as cancelled when it is not.
-    """
-    task = asyncio.current_task()
-    before = 0 if task is None else task.cancelling()
-
-    def check() -> None:
-        if task is not None and task.cancelling() > before:
-            raise asyncio.CancelledError
-
-    try:
-        yield check
-    except Exception:
-        check()
-        raise
-    check()
 
 
 async def wait_for_cancelled[T](tasks: Sequence[asyncio.Task[T]], max_wait: float) -> list[T | BaseException]:
@@ -62,7 +39,7 @@ class _RepeatedCancellation:
 async def shielded[T](future: asyncio.Future[T]) -> T:
     """Return the result of a future, which goes on if the waiting task is cancelled.
 
-    From Python 3.14 on, `asyncio.shield` would report a later failure to the event loop, even one that is handled.
+    `asyncio.shield` would report a later failure to the event loop, even one that is handled.
     """
     if not future.done():
         await asyncio.wait([future])

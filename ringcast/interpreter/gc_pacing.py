@@ -22,8 +22,8 @@ SHARE: Final = 0.02
 DELAY_MAX: Final = 60.0
 """Maximum seconds for which a full collection is postponed."""
 
-_DEFAULTS: Final = ((700, 10, 10), (2000, 10, 10))
-"""CPython's thresholds up to 3.12, and from 3.13. Its incremental collector reports others, and needs no pacing."""
+_DEFAULTS: Final = (2000, 10, 10)
+"""CPython's thresholds. Its incremental collector reports others, and needs no pacing."""
 _OLDEST: Final = 2
 _NEVER: Final = (1 << 31) - 1
 
@@ -44,7 +44,7 @@ class Pacer:
                 self.restore()
         elif phase == "start":
             self._began = self._cpu_clock()
-        elif (took := self._cpu_clock() - self._began) >= LONG and (thresholds := gc.get_threshold()) in _DEFAULTS:
+        elif (took := self._cpu_clock() - self._began) >= LONG and (thresholds := gc.get_threshold()) == _DEFAULTS:
             self._saved = thresholds
             self._until = self._clock() + min(took / SHARE, DELAY_MAX)
             gc.set_threshold(*thresholds[:2], _NEVER)

@@ -11,4 +11,4 @@ IS_FREE_THREADED: Final = "free-threading" in sys.version
 
 def is_gil_off() -> bool:
     """Return whether the GIL is off now. Importing an extension module switches it on, briefly or for good."""
-    return not getattr(sys, "_is_gil_enabled", lambda: True)()
+    return not sys._is_gil_enabled()

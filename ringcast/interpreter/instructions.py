@@ -35,7 +35,7 @@ def attributes_read_by(function: object) -> set[str] | None:
         return None
     attributes: set[str] = set()
     for instruction, following in pairwise(dis.get_instructions(code)):
-        # From Python 3.13 on, one instruction may name two variables.
+        # One instruction may name two variables.
         variables = instruction.argval if instruction.argval.__class__ is tuple else (instruction.argval,)
         if instruction.opcode in dis.haslocal and parameter in variables:
             if instruction.opname not in _LOCAL_LOADS or following.opname != "LOAD_ATTR":
@@ -75,7 +75,7 @@ def first_use_of_attribute(
             continue
         if instruction.opname == "LOAD_ATTR" or (instruction.opname == "LOAD_CONST" and reads_by_name):
             return "read"
-        # From Python 3.13 on, one instruction may name two variables.
+        # One instruction may name two variables.
         owner = previous.argval[-1] if previous.argval.__class__ is tuple and previous.argval else previous.argval
         if instruction.opname == "STORE_ATTR" and owner == parameter:
             return "write"

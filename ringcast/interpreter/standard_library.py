@@ -1,4 +1,4 @@
-"""The private names that ringcast uses in `dataclasses`, `enum`, `ssl`, `traceback` and `typing`."""
+"""The private names that ringcast uses in `dataclasses`, `enum`, `ssl` and `traceback`."""
 
 from __future__ import annotations
 
@@ -18,11 +18,6 @@ GENERATED_GETSTATE: Final[object] = getattr(dataclasses, "_dataclass_getstate", 
 def cached_members(cls: type[Enum]) -> Mapping[Any, Enum]:
     """Return an enum's members by value, with each combination of flags that has ever been made."""
     return cls._value2member_map_
-
-
-def is_protocol(cls: object) -> bool:
-    """Return whether a class is a `typing.Protocol`. Python 3.13 is the first to have a public function for that."""
-    return bool(getattr(cls, "_is_protocol", False))
 
 
 def inner_tls_object(tls: ssl.SSLObject) -> ssl.SSLObject:

@@ -3,22 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
-import gc
 import inspect
 from typing import Any
-
-
-def context_of(task: asyncio.Task[Any]) -> contextvars.Context | None:
-    """Return the context in which a task runs, or None if it cannot be found."""
-    get_context = getattr(task, "get_context", None)  # Python 3.12 and later
-    if get_context is not None:
-        context: contextvars.Context = get_context()
-        return context
-    for referent in gc.get_referents(task):  # on 3.11 only the garbage collector exposes a task's context
-        if isinstance(referent, contextvars.Context):
-            return referent
-    return None
 
 
 def has_unretrieved_exception(task: asyncio.Task[Any]) -> bool:

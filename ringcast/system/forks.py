@@ -11,7 +11,7 @@ their descriptors (`leave_to_parent`) and refuse further use. The parent is not 
 References:
     fork(2): "the child inherits copies of the parent's set of open file descriptors", which "refer to the same open
     file description". epoll(7): the interest list is shared as well. kqueue(2): "the queue is not
-    inherited by a child"; from Python 3.12.1, its object is closed there.
+    inherited by a child"; Python closes its object there.
 """
 
 from __future__ import annotations

@@ -71,7 +71,7 @@ if sys.platform == "win32":
     _create = function("kernel32", "CreateFileW", LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE, returns=HANDLE)
 
     def create_file(path: str, access: int, sharing: int, how: int, *, flags: int = 0, security: object = None) -> int:
-        """Return a handle to a file. Before Python 3.13, `winapi.CreateFile` garbles a path that is not ASCII."""
+        """Return a handle to a file."""
         handle: int = _create(path, access, sharing, security, how, flags, None)
         if handle == HANDLE(-1).value:
             raise last_error(path)

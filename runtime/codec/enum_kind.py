@@ -133,7 +133,7 @@ def _renumbered(cls: type[enum.Flag], value: int, bits: dict[str, int]) -> int:
                 f"{wire_name(cls)} has no member {name!r:.100} here, and its number {bit} means {other!r}: if the "
                 f"member was renamed, keep its former name as an alias"
             )
-        elif cast("Any", cls)._boundary_ is cast("Any", enum.Flag)._boundary_:  # early versions of 3.11 drop the bit
+        elif cast("Any", cls)._boundary_ is cast("Any", enum.Flag)._boundary_:  # such a flag takes no unknown bit
             raise CodecError(
                 f"{wire_name(cls)} has no member {name!r:.100} here, but a stored value uses it: add it to the flag"
             )

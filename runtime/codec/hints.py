@@ -95,8 +95,23 @@ def hints_of(owner: Any) -> dict[str, Any]:
     written = get_annotations(owner, format=Format.FORWARDREF)
     module = getattr(sys.modules.get(owner.__module__), "__dict__", {})
     inner = {name: it for name, it in vars(owner).items() if isinstance(it, type)} if isinstance(owner, type) else {}
+    inner |= type_parameters_of(owner)
     hints: dict[str, Any] = {}
     for name, hint in written.items():
         with contextlib.suppress(Exception):  # a hint is an expression, which can raise anything
             hints |= typing.get_type_hints(SimpleNamespace(__annotations__={name: hint}), module, inner)
     return hints
+
+
+def type_parameters_of(owner: Any) -> dict[str, Any]:
+    """Return the type parameters of a function or class, and of the classes around it, by name.
+
+    A hint that is a string may name them, but `typing.get_type_hints` does not look for those of a method's class.
+    """
+    scope: object = sys.modules.get(owner.__module__)
+    parameters: list[Any] = []
+    for name in getattr(owner, "__qualname__", "").split(".")[:-1]:
+        scope = getattr(scope, name, None)
+        parameters += getattr(scope, "__type_params__", ())
+    parameters += getattr(owner, "__type_params__", ())
+    return {parameter.__name__: parameter for parameter in parameters}

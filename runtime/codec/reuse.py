@@ -7,7 +7,7 @@ as an array, is packed each time. The result is byte for byte that of `Codec.pac
 
 What an object refers to is asked of the garbage collector, which answers for many objects in one call. Its answer has
 gaps. It leaves out the keys of a dict that has none but plain strings, so those are compared apart. It does not say
-which slots are unset, so a record with such a slot is not kept. And Python 3.13 may give the values of a ``__dict__``
+which slots are unset, so a record with such a slot is not kept. And Python may give the values of a ``__dict__``
 as those of its owner, and then tells nothing about that dict.
 
 A thread may change a record at any moment. So the note of what a record refers to must be older than the bytes that are

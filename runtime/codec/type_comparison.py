@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path, PurePath
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Annotated, Any, Literal, NamedTuple, Union, get_args, get_origin
 from uuid import UUID
 
@@ -115,7 +115,7 @@ class TypeComparison:
 def alternatives_of(annotation: Any) -> Iterator[Any]:
     """Yield the members of a union, or else the annotation itself, without aliases and metadata."""
     origin = get_origin(annotation)
-    if origin in (Union, UnionType):
+    if origin is Union:
         for member in get_args(annotation):
             yield from alternatives_of(member)
     elif origin is Annotated:

@@ -76,7 +76,7 @@ class _Passage:
             _queued.popitem(last=False)
 
     def note(self, handler: logging.Handler, record: logging.LogRecord, outcome: object) -> None:
-        """Take what `Handler.handle` has returned. From Python 3.12, that may be a record in place of the given one."""
+        """Take what `Handler.handle` has returned. That may be a record in place of the given one."""
         if not outcome:
             self._rejecters.append(handler)
         elif not isinstance(handler, logging.handlers.QueueHandler | logging.handlers.MemoryHandler):

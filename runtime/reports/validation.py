@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import types
 from collections.abc import Callable
 from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddict
 
@@ -26,7 +25,7 @@ def validator(shape: Any) -> Callable[[Any], bool]:
         return lambda value: _is(value, list) and all(map(parts[0], value))
     if origin is dict:
         return lambda value: _is(value, dict) and all(map(parts[0], value)) and all(map(parts[1], value.values()))
-    if origin in (Union, types.UnionType):
+    if origin is Union:
         return lambda value: any(fits(value) for fits in parts)
     if shape in (int, float):
         return lambda value: (_is(value, int) or _is(value, shape)) and 0 <= value < NUMBER_MAX

@@ -25,7 +25,6 @@ from typing import Any, NamedTuple, Protocol, cast
 
 import msgpack
 
-from ringcast._timing.cancellation import heeding_cancellation
 from ringcast.errors import NOT_SENT, StoreError
 
 from .epochs import id_of_copy
@@ -173,22 +172,19 @@ async def transfer(source: TransferSource, target: Target, progress: Progress) -
     copied = RecordTally()
     found = RecordTally()
     async with aclosing(source), aclosing(target):
-        with heeding_cancellation() as check_cancelled:
-            await source.open()
-            await target.begin()
-            async with aclosing(_without_registers(source)) as batches:
-                async for batch in batches:
-                    await target.write(batch)
-                    copied.add(batch)
-                    progress("copying", copied)
-                    await asyncio.sleep(0)  # files never yield to the loop, which delivers Ctrl-C
-                    check_cancelled()
-            async with aclosing(_without_registers(target)) as batches:
-                async for batch in batches:
-                    found.add(batch)
-                    progress("verifying", found)
-                    await asyncio.sleep(0)
-                    check_cancelled()
+        await source.open()
+        await target.begin()
+        async with aclosing(_without_registers(source)) as batches:
+            async for batch in batches:
+                await target.write(batch)
+                copied.add(batch)
+                progress("copying", copied)
+                await asyncio.sleep(0)  # files never yield to the loop, which delivers Ctrl-C
+        async with aclosing(_without_registers(target)) as batches:
+            async for batch in batches:
+                found.add(batch)
+                progress("verifying", found)
+                await asyncio.sleep(0)
         if (found.counts, found.digest) != (copied.counts, copied.digest):
             raise refusal(
                 target.name,

@@ -31,6 +31,6 @@ def _loky_parameters(item: Any) -> list[str]:
 @pytest.fixture(scope="session", autouse=True)
 def executor() -> Iterator[None]:
     importlib.import_module("ringcast.joblib")
-    multiprocessing.set_forkserver_preload(["ringcast.joblib"])  # from Python 3.14, pools do not inherit imports
+    multiprocessing.set_forkserver_preload(["ringcast.joblib"])  # pools do not inherit imports
     with Executor(cluster=new_cluster(), discovery=[], config=NodeConfig(task_slots=4)):
         yield

@@ -29,10 +29,7 @@ if TYPE_CHECKING:
 Task = asyncio.Task[Any]
 
 _ABSENT = ()
-"""A false default for `eager_start`. From Python 3.14, uvloop passes None for every task."""
-
-_EAGER_FACTORY = getattr(asyncio, "eager_task_factory", _ABSENT)
-"""Python 3.12 and later. Unlike with any other factory, it is known how to make a workflow's task in its way."""
+"""A false default for `eager_start`. uvloop passes None for every task."""
 
 
 class SharedTaskFactory:
@@ -146,8 +143,8 @@ def _create_workflow_task(
 
     workflow_task = turn.steps.add_task(coro)
     guarded = GuardedCoroutine(workflow_task, turn.cell, keeps_failed_task=True)
-    if inner is None or inner is _EAGER_FACTORY:
-        if inner is _EAGER_FACTORY:
+    if inner is None or inner is asyncio.eager_task_factory:
+        if inner is asyncio.eager_task_factory:
             options["eager_start"] = options.get("eager_start") is not False
         return cast("Task", workflow_task.create_task(guarded, loop=loop, **options))
 

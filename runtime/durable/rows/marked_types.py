@@ -9,10 +9,18 @@ from __future__ import annotations
 import contextlib
 import dataclasses
 import functools
-import importlib
 import sys
-from types import UnionType
-from typing import Any, ClassVar, Final, NamedTuple, Optional, Union, get_args, get_origin, is_typeddict
+from typing import (
+    Any,
+    ClassVar,
+    Final,
+    NamedTuple,
+    Optional,
+    TypedDict,
+    cast,
+    get_args,
+    get_origin,
+)
 
 from ....actors.serialization_marks import (
     ALL_FIELDS,
@@ -58,7 +66,7 @@ def marked_record(cls: type) -> MarkedRecord | None:
             return MarkedRecord(excluded, written, _dataclass_adapter(cls, types), needs_record=True)
     if not excluded and not marked:
         return None
-    adapter = _new_adapter(_typed_dict(cls.__name__, marked)) if marked else None
+    adapter = _new_adapter(cast("Any", TypedDict)(cls.__name__, marked, total=False)) if marked else None
     return MarkedRecord(excluded, set(marked), adapter, needs_record=False)
 
 
@@ -89,28 +97,16 @@ def _dataclass_adapter(cls: type, types: dict[str, Any]) -> Any:
     return _new_adapter(stand_in)
 
 
-def _supported_hint(hint: Any, enclosing: tuple[type, ...] = ()) -> Any:
-    """Return a type without ``Final`` and, before Python 3.12, ``typing.TypedDict``, both of which pydantic rejects.
-
-    `enclosing` has the typed dicts that `hint` is a part of. One that contains itself stays as it is.
-    """
-    if is_typeddict(hint) and sys.version_info < (3, 12) and hint not in enclosing:
-        fields = {name: _supported_hint(part, (*enclosing, hint)) for name, part in field_types(hint).items()}
-        return _typed_dict(hint.__name__, fields)
+def _supported_hint(hint: Any) -> Any:
+    """Return a type without ``Final``, which pydantic rejects."""
     origin: Any = get_origin(hint)
     parts = get_args(hint)
-    supported_parts = tuple(_supported_hint(part, enclosing) for part in parts)
+    supported_parts = tuple(_supported_hint(part) for part in parts)
     if origin is Final:
         return supported_parts[0]
     if all(new is old for new, old in zip(supported_parts, parts, strict=True)):
         return hint
-    generic: Any = Union if origin is UnionType else origin  # The origin of ``A | B`` cannot be subscripted.
-    return generic[supported_parts[0] if len(supported_parts) == 1 else supported_parts]
-
-
-def _typed_dict(name: str, fields: dict[str, Any]) -> Any:
-    typing_extensions: Any = importlib.import_module("typing_extensions")  # pydantic depends on it
-    return typing_extensions.TypedDict(name, fields, total=False)
+    return origin[supported_parts[0] if len(supported_parts) == 1 else supported_parts]
 
 
 def _new_adapter(hint: Any) -> Any:

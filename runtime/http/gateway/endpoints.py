@@ -6,10 +6,9 @@ import contextlib
 import inspect
 import json
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Any, NotRequired, cast, get_args, get_type_hints
+from typing import Annotated, Any, NotRequired, TypedDict, cast, get_args, get_type_hints
 from urllib.parse import parse_qs
 
-import typing_extensions
 from pydantic import ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_core import from_json
@@ -22,6 +21,7 @@ from ....actors.messages import Message
 from ....actors.signatures import signature
 from ....discovery.partitions.ring import check_key
 from ...clients.call_frame import KEY_MAX
+from ...codec.hints import type_parameters_of
 from ...links.credential_patterns import short_name
 from .bodies import check_values
 from .json_types import CONFIG, JsonType, Schema
@@ -46,7 +46,7 @@ class Parameters:
         """Read the handler's signature. Raise whatever `typing` or pydantic raise for unusable hints."""
         assert message.function is not None
         self.parameters = list(signature(message.function).parameters.values())[1:]
-        self.hints = get_type_hints(message.function, include_extras=True)
+        self.hints = get_type_hints(message.function, localns=type_parameters_of(message.function), include_extras=True)
         fields: dict[str, Any] = {}
         self.defaults: dict[str, Any] = {}
         for parameter in self.parameters:
@@ -60,7 +60,7 @@ class Parameters:
                 self.defaults[alias if isinstance(alias, str) else parameter.name] = parameter.default
                 hint = cast(Any, NotRequired)[hint]
             fields[parameter.name] = hint
-        body = cast(Any, typing_extensions).TypedDict(title, fields)
+        body = cast(Any, TypedDict)(title, fields)
         body.__pydantic_config__ = {**CONFIG, "extra": "forbid"}
         self.arguments = JsonType(body)
 

@@ -13,9 +13,8 @@ import dataclasses
 from base64 import b64encode
 from collections.abc import Callable
 from functools import cache, cached_property, partial
-from typing import Any, Literal, cast
+from typing import Any, Literal, NewType, cast
 
-import typing_extensions
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema
 from pydantic_core import (
@@ -84,10 +83,7 @@ class JsonType:
         except PydanticSerializationError:
             if not self._has_records:
                 return _any_type()._serializer.to_json(value, by_alias=True)
-        try:
-            fitted = self.validator.validate_python(value, from_attributes=True, by_name=True)
-        except TypeError:  # pydantic before 2.11 has no `by_name`
-            fitted = self.validator.validate_python(value, from_attributes=True)
+        fitted = self.validator.validate_python(value, from_attributes=True, by_name=True)
         return self._serializer.to_json(fitted, by_alias=True, warnings=False)
 
     @cached_property
@@ -143,7 +139,7 @@ def _adapter(hint: Any) -> TypeAdapter[Any]:
     try:
         return TypeAdapter[Any](hint, config=CONFIG)
     except PydanticUserError:  # a class takes a configuration only from a type around it
-        return TypeAdapter[Any](cast(Any, typing_extensions).NewType("Result", hint), config=CONFIG)
+        return TypeAdapter[Any](cast(Any, NewType)("Result", hint), config=CONFIG)
 
 
 @cache

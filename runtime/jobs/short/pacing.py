@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Coroutine
 from typing import Any, cast
 
 from ringcast._timing.clock import monotonic
-from ringcast.interpreter.task_groups import uncancel_for_task_group
 
 from ...activation.turns.timed import LoopClock, TimedTurn
 
@@ -30,19 +29,6 @@ LONG_JOB = 5.0
 
 SAMPLES = 3
 """The cheapest of so many jobs counts, so that an import or a garbage collection in one delays no others."""
-
-
-class _TimedAttempt(TimedTurn):
-    """Drives a job's function. It corrects for task groups, as `WorkflowTask` does for a job that has an actor."""
-
-    __slots__ = ()
-
-    def throw(self, error: Any, value: Any = None, _traceback: object = None) -> Any:
-        uncancel_for_task_group(self, error)
-        try:
-            return super().throw(error, value)
-        finally:
-            del error  # Its traceback refers to this frame.
 
 
 class StartPacing:
@@ -76,7 +62,7 @@ class StartPacing:
 
     def timed(self, attempt: Coroutine[Any, Any, Any]) -> Awaitable[Any]:
         """Wrap an attempt, to learn for how long it holds the loop."""
-        return cast("Awaitable[Any]", _TimedAttempt(attempt, self._clock, self._add_sample))
+        return cast("Awaitable[Any]", TimedTurn(attempt, self._clock, self._add_sample))
 
     def _add_sample(self, seconds: float, loop_seconds: float) -> None:
         self._loop_seconds.append(0.0 if seconds > LONG_JOB else min(loop_seconds, LONGEST_INTERVAL))

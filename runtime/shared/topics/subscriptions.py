@@ -20,7 +20,6 @@ import re
 import sys
 from collections.abc import Callable
 from functools import partial
-from types import UnionType
 from typing import TYPE_CHECKING, Any, NamedTuple, Union, cast, get_origin, get_type_hints
 
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError
@@ -424,7 +423,7 @@ def _annotated_type(cell: Cell, method: str) -> Any:
     except NameError, TypeError:
         return object
     kinds = (hint for name, hint in hints.items() if name != "return")
-    return next((hint for hint in kinds if isinstance(hint, type) or get_origin(hint) in (Union, UnionType)), object)
+    return next((hint for hint in kinds if isinstance(hint, type) or get_origin(hint) is Union), object)
 
 
 def _matches(terms: Terms, topic: str, method: str | None) -> bool:

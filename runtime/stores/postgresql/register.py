@@ -130,7 +130,7 @@ class PostgreSQLRegister:
         """Return a connection. If the caller gives up, the attempt goes on, and serves the next caller."""
         attempt = asyncio.ensure_future(asyncio.wait_for(self._connections.acquire(), max(TIMEOUT, self._server.limit)))
         try:
-            await asyncio.wait([attempt])  # Python 3.14's `shield` would report a late failure to the event loop
+            await asyncio.wait([attempt])  # `shield` would report a late failure to the event loop
         except asyncio.CancelledError:
             attempt.add_done_callback(self._pass_on)
             if self._is_pooled:

@@ -7,7 +7,6 @@ from typing import Any
 
 from redis.exceptions import RedisError
 
-from ringcast._timing.cancellation import heeding_cancellation
 from ringcast.errors import NOT_SENT, StoreError
 
 from .scripts import REGISTER, SWAP
@@ -33,9 +32,8 @@ class RedisRegister:
         pool = self._pool
         send = partial(self._send, ("EVAL", SWAP, "1", self._key, expected or b"", new or b""))
         try:
-            with heeding_cancellation():
-                is_shared = isinstance(pool, SharedConnection)
-                is_swapped, found = await (pool.run(self, send, is_urgent=True) if is_shared else send(pool))
+            is_shared = isinstance(pool, SharedConnection)
+            is_swapped, found = await (pool.run(self, send, is_urgent=True) if is_shared else send(pool))
         except (RedisError, OSError) as error:
             why = advice(str(error) or type(error).__name__)
             raise StoreError(f"{self._name}: {why}", certainty=NOT_SENT) from error

@@ -12,7 +12,6 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any
 
-from ringcast._timing.cancellation import heeding_cancellation
 from ringcast._timing.clock import keep_real_time
 
 from .pool import FairPool
@@ -73,7 +72,7 @@ async def _result_in_turn[T](result: Future[T]) -> T:
     """Return the result of a command, after the callers of earlier commands on this loop have got theirs."""
     reply = asyncio.wrap_future(result)
     if reply.done():
-        # Python 3.14 passes a finished result on at once. An earlier one needs two iterations of the loop: the first
+        # asyncio passes a finished result on at once. An earlier command needs two iterations of the loop: the first
         # completes its future, and the second wakes its caller.
         reply.exception()  # so that asyncio does not log it if the caller is cancelled meanwhile
         await asyncio.sleep(0)
@@ -95,18 +94,13 @@ class SharedConnection:
         self, user: object, work: Callable[[FairPool], Coroutine[Any, Any, T]], *, is_urgent: bool = False
     ) -> T:
         """Run `work` on the connection's thread, with the pool. If it `is_urgent`, it passes the work that waits."""
-
-        async def heeding(pool: FairPool) -> T:
-            with heeding_cancellation():
-                return await work(pool)
-
         with self._lock:
             if self._running is None or not self._running.thread.is_alive():  # a fork leaves threads behind
                 self._running = _Thread(self._make_pool())
             self._users.add(user)
             line = self._running.line
             loop = self._running.loop
-            result = asyncio.run_coroutine_threadsafe(heeding(line.ahead if is_urgent else line), loop)
+            result = asyncio.run_coroutine_threadsafe(work(line.ahead if is_urgent else line), loop)
         return await _result_in_turn(result)
 
     async def close(self, user: object) -> None:

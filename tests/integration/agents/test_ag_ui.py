@@ -129,7 +129,7 @@ def javascript_client(tmp_path_factory: pytest.TempPathFactory) -> Path:
         pytest.skip("needs Node.js with npm")
     folder = tmp_path_factory.mktemp("ag-ui")
     flags = "--no-audit", "--no-fund", "--ignore-scripts", "--no-update-notifier"
-    subprocess.run([npm, "install", "--prefix", str(folder), *flags, "@ag-ui/client@1.0.5"], check=True, timeout=600)
+    subprocess.run([npm, "install", "--prefix", str(folder), *flags, "@ag-ui/client@1.0.7"], check=True, timeout=600)
     return folder
 
 

@@ -6,9 +6,6 @@ import gc
 import types
 from collections import Counter, deque
 
-_NOT_OURS = "_SelectorSocketTransport"
-"""Before Python 3.12, each closed connection of asyncio is a cycle."""
-
 
 def collect_cycles() -> list[str]:
     """Run a collection, and return a line for each kind of cycle that it has found. No garbage gives no line."""
@@ -31,8 +28,6 @@ def collect_cycles() -> list[str]:
             explained.update(cycle)
             names = [_describe(garbage[member]) for member in cycle]
             kinds[" -> ".join(name for name in names if name != "traceback")] += 1
-    if kinds and all(kind.startswith(_NOT_OURS) for kind in kinds):
-        return []
     return [f"{len(garbage)} objects", *(f"{count} x {kind}" for kind, count in kinds.items())]
 
 

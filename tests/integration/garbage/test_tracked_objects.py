@@ -1,6 +1,6 @@
 """An idle actor gives the garbage collector only a few objects to visit, whatever it has done before.
 
-The bounds are those of Python 3.14, which tracks every dict. They include the actor and its context, but no
+Python tracks every dict. The bounds include the actor and its context, but no
 state, since that is a number here.
 """
 

@@ -401,18 +401,10 @@ class Player:
         return [await one for one in asyncio.as_completed(list(map(self.task, node.parts)))]
 
     async def group_(self, node: Node) -> None:
-        task = asyncio.current_task()
-        assert task is not None
-        cancelling = task.cancelling()
-        try:
-            async with asyncio.TaskGroup() as group:
-                for part in node.parts[1:]:
-                    group.create_task(self.branch(part))
-                await self.play(node.parts[0])
-        except Exception:
-            while task.cancelling() > cancelling:  # before Python 3.13 a group may leave its own cancellation behind
-                task.uncancel()
-            raise
+        async with asyncio.TaskGroup() as group:
+            for part in node.parts[1:]:
+                group.create_task(self.branch(part))
+            await self.play(node.parts[0])
 
     async def semaphore_(self, node: Node) -> object:
         slots = asyncio.Semaphore(2 if len(node.parts) > 2 else 1)

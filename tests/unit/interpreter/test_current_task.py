@@ -11,13 +11,7 @@ import pytest
 from ringcast.interpreter import current_task
 
 
-def swap_in_the_dict(loop: Any, task: Any) -> Any:
-    previous = current_task.CURRENT_TASKS[loop]
-    current_task.CURRENT_TASKS[loop] = task
-    return previous
-
-
-@pytest.mark.parametrize("swap", [current_task.swap_by_protocol, current_task.swap_task or swap_in_the_dict])
+@pytest.mark.parametrize("swap", [current_task.swap_by_protocol, current_task.swap_task])
 async def test_a_swap_makes_another_task_current_and_returns_the_former(swap: Callable[[Any, Any], Any]) -> None:
     loop = asyncio.get_running_loop()
     own = asyncio.current_task()

@@ -9,7 +9,7 @@ import pytest
 
 from ringcast.interpreter.gc_pacing import DELAY_MAX, LONG, SHARE, Pacer, expect_garbage, paced_collections
 
-DEFAULT = (700, 10, 10)
+DEFAULT = (2000, 10, 10)
 
 
 class Process:

@@ -27,8 +27,6 @@ from ringcast.testing import cluster, run, simulated
 if TYPE_CHECKING:
     Cents = int
 
-pytestmark = pytest.mark.skipif(sys.version_info < (3, 14), reason="needs Python 3.14")
-
 
 def test_actors_sent_by_value_may_name_types_that_exist_for_type_checkers_only() -> None:
     @dataclass

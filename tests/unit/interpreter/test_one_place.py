@@ -19,7 +19,7 @@ INSIDE_NAMES = re.compile(
       (co|cr|gi|ag)_[a-z_]+ | f_(back|builtins|code|globals|lasti|lineno|locals|trace) | tb_(frame|lasti|next)
     | _getframe | _current_frames | currentframe | getrefcount | pythonapi
     | _fut_waiter | _log_traceback | _log_destroy_pending | _selector | _csock | _sslobj
-    | _value2member_map_ | _is_protocol | _dataclass_getstate
+    | _value2member_map_ | _dataclass_getstate
     """,
     re.VERBOSE,
 )

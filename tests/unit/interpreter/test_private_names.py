@@ -9,7 +9,7 @@ import ssl
 import sys
 import traceback
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol
+from typing import Any
 
 import pydantic
 import pytest
@@ -17,9 +17,6 @@ import pytest
 from ringcast import Actor, Node
 from ringcast.interpreter.current_task import swap_by_protocol
 from ringcast.runtime.activation.tasks import runner
-
-
-class Shape(Protocol): ...
 
 
 class Model(pydantic.BaseModel): ...
@@ -36,7 +33,7 @@ def module(name: str) -> Callable[[], object]:
 OWNERS: dict[str, Callable[[], object]] = {
     "_enter_task": module("asyncio.tasks"),
     "_leave_task": module("asyncio.tasks"),
-    "_swap_current_task" if sys.version_info >= (3, 12) else "_current_tasks": module("asyncio.tasks"),
+    "_swap_current_task": module("asyncio.tasks"),
     "_get_running_loop": module("asyncio"),
     "_loop": asyncio.Lock,
     "_waiters": asyncio.Lock,
@@ -50,7 +47,6 @@ OWNERS: dict[str, Callable[[], object]] = {
     "_str": lambda: traceback.TracebackException(ValueError, ValueError(), None),
     "_sslobj": tls,
     "_value2member_map_": lambda: enum.Enum,
-    "_is_protocol": lambda: Shape,
     "_exit_function": module("multiprocessing.util"),
     "_pid": lambda: importlib.import_module("multiprocessing.resource_tracker")._resource_tracker,
     "_stop": lambda: importlib.import_module("multiprocessing.resource_tracker")._resource_tracker,

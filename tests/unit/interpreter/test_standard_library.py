@@ -6,14 +6,12 @@ import dataclasses
 import enum
 import ssl
 import traceback
-from typing import Protocol
 
 from ringcast.interpreter.standard_library import (
     GENERATED_GETSTATE,
     cached_members,
     change_message,
     inner_tls_object,
-    is_protocol,
 )
 
 
@@ -32,15 +30,6 @@ def test_a_combination_of_flags_is_cached_once_it_was_made() -> None:
 
     assert 3 not in cached_members(Right)
     assert Right(3) is cached_members(Right)[3]
-
-
-def test_a_class_that_implements_a_protocol_is_none_itself() -> None:
-    class Shape(Protocol): ...
-
-    class Square(Shape): ...
-
-    assert is_protocol(Shape)
-    assert not is_protocol(Square)
 
 
 def test_the_inner_tls_object_reads_and_writes() -> None:

@@ -3,19 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextvars
 import functools
 from collections.abc import Iterator
 from typing import Any
 
 from ringcast.interpreter import task_state
-
-
-async def test_the_context_of_a_task_is_the_one_it_was_given() -> None:
-    context = contextvars.Context()
-    task = asyncio.create_task(asyncio.sleep(0), context=context)
-    assert task_state.context_of(task) is context
-    await task
 
 
 async def test_an_exception_is_unretrieved_until_it_is_asked_for() -> None:

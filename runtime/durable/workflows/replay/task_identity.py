@@ -4,9 +4,9 @@ Tasks have no names in the user's code. A task is therefore known by its *path* 
 second task that the handler has started". The path is stored in the task's records, names its timers, and gives it its
 place in a set.
 
-A deployment that starts one more task shifts the paths of all later ones. So does a new Python: `asyncio.wait_for`
-starts a task on 3.11, and none from 3.12. But steps do have names. As soon as a task reaches a recorded step, it takes
-the path in that record, and so is its old self again.
+A deployment that starts one more task shifts the paths of all later ones. So may a new version of Python or of a
+library. But steps do have names. As soon as a task reaches a recorded step, it takes the path in that record, and so is
+its old self again.
 """
 
 from __future__ import annotations

@@ -96,7 +96,6 @@ def _as_positional(call: partial[Any]) -> list[Any]:
 
 def _samples(values: Iterable[Any], budget: int) -> list[object]:
     """Return plain data for each value, which has `budget` for itself. Raise `TypeError` for an unknown type."""
-    # Before Python 3.12, a comprehension would cost one more call.
     samples: list[object] = []
     for value in values:
         cls = value.__class__

@@ -289,7 +289,7 @@ def test_numbers_that_arithmetic_chokes_on_do_not_travel() -> None:
 
 
 class Flags(enum.Flag, boundary=enum.KEEP):
-    """Has enough members to exceed `COMBINATIONS_MAX` on Python 3.11.2, which caches no unknown bits."""
+    """Has enough members to exceed `COMBINATIONS_MAX`."""
 
     A, B, C, D, E, F, G, H, J, K, L, M, N, P = (1 << bit for bit in range(14))
 

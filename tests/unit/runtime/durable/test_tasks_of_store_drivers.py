@@ -11,7 +11,7 @@ from ringcast.runtime.stores import Claim, Claimed, MemoryStore
 class StoreWithTasks(MemoryStore):
     async def claim(self, claim: Claim) -> Claimed | None:
         if "slow" in claim.id:
-            await asyncio.create_task(asyncio.sleep(10))  # The Redis driver sends in a task on Python 3.11.
+            await asyncio.create_task(asyncio.sleep(10))
         return await super().claim(claim)
 
 

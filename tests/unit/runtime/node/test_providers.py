@@ -269,9 +269,9 @@ def test_wrong_providers_are_refused_when_the_node_is_made(provide: object, said
 def test_wrong_declarations_are_refused() -> None:
     with pytest.raises(TypeError, match="takes a class, a protocol or a NewType"):
         provided(generated)  # type: ignore[arg-type]
-    with pytest.raises((TypeError, RuntimeError)) as caught:  # Python 3.11 wraps it
+    with pytest.raises(TypeError) as caught:
         type("Wrong", (Actor,), {"context": provided(Model)})
-    assert "reserved" in str(caught.value.__cause__ or caught.value)
+    assert "reserved" in str(caught.value)
     with pytest.raises(AttributeError, match="belongs in the body of an actor class"):
         provided(Model).answer()
     with pytest.raises(TypeError, match=r"Chat\.model is provided to actors that a node has started"):

@@ -429,8 +429,8 @@ async def test_large_values_travel_a_few_at_a_time(kind: str, new: New) -> None:
 
 
 @pytest.mark.parametrize("step", ["copying", "verifying"])
-async def test_a_copy_ends_although_the_driver_loses_its_cancellation(new: New, step: str) -> None:
-    """Ctrl-C cancels the copy. On Python 3.11, the Redis driver misses that while it sends a command."""
+async def test_a_copy_ends_whenever_it_is_cancelled(new: New, step: str) -> None:
+    """Ctrl-C cancels the copy, also while the Redis driver sends a command."""
     source, loop = await filled(await new("redis")), asyncio.get_running_loop()
     target = await new("redis")
 

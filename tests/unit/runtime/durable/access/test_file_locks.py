@@ -13,7 +13,7 @@ import pytest
 from ringcast.runtime.durable.access.file_locks import InUseError, is_used, take_slot, take_slots
 from ringcast.runtime.durable.access.store_user import AROUND, BY_NAME, NOBODY, StoreUser
 
-# Python 3.12+ warns if any thread runs, such as a test runner's own. The children here need no other thread's locks.
+# Python warns if any thread runs, such as a test runner's own. The children here need no other thread's locks.
 pytestmark = pytest.mark.filterwarnings("ignore:This process .* is multi-threaded:DeprecationWarning")
 
 ALONE = StoreUser("a", "shop", ("t1",), NOBODY)

@@ -395,9 +395,9 @@ async def test_earlier_releases_refuse_the_row_only_while_it_has_items(node: Nod
 
 
 def test_wrong_declarations_are_refused() -> None:
-    with pytest.raises((TypeError, RuntimeError)) as raised:  # Python 3.11 wraps the error of `__set_name__`
+    with pytest.raises(TypeError) as raised:
         type("Plain", (Actor,), {"lines": stored_list(int)})
-    assert "make Plain a DurableActor" in str(raised.value.__cause__ or raised.value)
+    assert "make Plain a DurableActor" in str(raised.value)
     with pytest.raises(TypeError, match="two stored collections named 'lines'"):
         type("Twice", (Book,), {"more": stored_list(int, name="lines")})
     wrong: list[dict[str, Any]] = [{"name": ""}, {"schema": 0}, {"migrate": 1}, {"of": "lines"}]

@@ -143,7 +143,7 @@ def test_wrong_declarations_are_refused() -> None:
         index(checked, version=0)
     with pytest.raises(TypeError, match="plain function"):
         index(Shelf.on_start)
-    with pytest.raises((TypeError, RuntimeError)):  # Python 3.11 wraps the error of `__set_name__`
+    with pytest.raises(TypeError):
         type("Volatile", (Actor,), {"by": index(checked)})
 
 

@@ -306,7 +306,7 @@ class MaskedPayment(Payment):
     card: Masked = CARD
 
 
-class Totals(typing.TypedDict):  # pydantic refuses this kind before Python 3.12
+class Totals(typing.TypedDict):
     cents: int
 
 

@@ -17,7 +17,7 @@ from uuid import UUID, uuid4
 import httpx
 import msgspec
 import pytest
-from pydantic import Base64Bytes, Base64Encoder, BaseModel, Field, HttpUrl, SecretStr, create_model, field_validator
+from pydantic import Base64Bytes, BaseModel, Field, HttpUrl, SecretStr, create_model, field_validator
 from typing_extensions import TypedDict
 
 import ringcast
@@ -139,6 +139,11 @@ class Desk(Actor, expose=True):
         return len(note)
 
 
+class Bin[K](Actor, expose=True):
+    async def count(self, items: "list[K]") -> int:
+        return len(items)
+
+
 class Order(DurableActor[list[str]], expose=True):
     async def add(self, line: Line, at: datetime = Field(default_factory=lambda: datetime.now(UTC))) -> str:  # noqa: B008
         self.state.append(str(line.id))
@@ -156,12 +161,16 @@ async def web(here: Place) -> AsyncIterator[httpx.AsyncClient]:
         yield client
 
 
+async def test_a_quoted_hint_names_a_type_parameter_of_its_class(here: Place) -> None:
+    async with browser(app=gateway(here.node, [Bin], authenticate=None)) as client:
+        assert (await client.post("/Bin/a/count", json={"items": [1, "b"]})).json() == 2
+
+
 async def test_bytes_are_encoded_once_in_the_alphabet_that_the_schema_names(web: httpx.AsyncClient) -> None:
     file = {"content": PICTURE, "text": "plain"}
-    coded = Base64Encoder.encode(Base64Encoder.decode(PICTURE.encode())).decode()  # pydantic 2.9 adds a line break
     for data in (PICTURE, PICTURE.replace("+", "-").replace("/", "_")):
         reply = await web.post("/Desk/a/raw", json={"data": data, "coded": PICTURE, "file": file})
-        assert reply.json() == [PICTURE, coded, {**file, "content": coded}, {"inside": [PICTURE]}]
+        assert reply.json() == [PICTURE, PICTURE, file, {"inside": [PICTURE]}]
     schemas = (await web.get("/openapi.json")).json()["components"]["schemas"]
     assert schemas["Desk_raw"]["properties"]["data"]["contentEncoding"] == "base64"
     assert "contentEncoding" not in schemas["File"]["properties"]["text"]

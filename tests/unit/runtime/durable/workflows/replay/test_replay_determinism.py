@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import sys
 import time
 import tracemalloc
 from collections import Counter
@@ -128,7 +127,6 @@ async def test_the_sets_of_asyncio_have_the_same_order_in_each_pass(story: Story
     assert decisions == [decisions[0]] * 2
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="eager tasks came with Python 3.12")
 @pytest.mark.parametrize("story", SETS)
 async def test_so_they_have_with_eager_tasks(story: Story, tmp_path: Any) -> None:
     release["story"] = story
