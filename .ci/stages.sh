@@ -82,10 +82,10 @@ need_extra() {
   make "${target[@]}" PIP=".venv/bin/uv pip install --quiet --python $venv/bin/python" || make "${target[@]}"
 }
 
-# Creates the virtual environment $1 anew, and installs $2... there. It has the Python of .venv, or $BASE_PYTHON.
+# Creates the virtual environment $1 anew, and installs $2... there. It has the Python of .venv.
 install_into() {
   need_installer
-  "${BASE_PYTHON:-.venv/bin/python}" -m venv --clear --without-pip "$1"
+  .venv/bin/python -m venv --clear --without-pip "$1"
   .venv/bin/uv pip install --quiet --python "$1/bin/python" "${@:2}" ||
     .venv/bin/python -m pip --python "$1/bin/python" install --quiet "${@:2}"
 }

@@ -1,7 +1,7 @@
 """Divides tests between two Python versions for `.ci/full`. Those whose subject differs between versions run on both.
 
 Most slow tests repeat code that the quick tests cover, with more seeds, faults, stores or processes, so the oldest and
-the newest version share them. All quick tests run on 3.14, so the others get only `ON_EVERY_PYTHON`.
+the newest version share them. All quick tests run on the newest, so the others get only `ON_EVERY_PYTHON`.
 """
 
 import zlib
@@ -39,7 +39,7 @@ ON_EVERY_PYTHON = (
     # These two drive coroutines and tasks by hand, and asyncio changes with each version.
     "tests/unit/runtime/activation/",
     "tests/unit/runtime/durable/workflows/replay/",
-    "tests/unit/runtime/jobs/test_own_cancellations.py",  # task groups change in 3.13
+    "tests/unit/runtime/jobs/test_own_cancellations.py",  # task groups' use of cancellation changes, too
 )
 
 SHARED_BY_THREADS = (

@@ -29,7 +29,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: make test properties PYTHON=python
 
   windows:
@@ -38,7 +38,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.13"] # before 3.13, the clock there ticks only every 15 ms
+        python: ["3.14", "3.15"]
     steps:
       - run: git config --global core.symlinks false # as on a developer's machine
       - uses: actions/checkout@v5

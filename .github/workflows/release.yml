@@ -28,7 +28,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: python -m pip install build && python -m build --wheel
       - name: Check that the tag names the version in pyproject.toml
         run: test -f "dist/ringcast-${GITHUB_REF_NAME#v}-py3-none-any.whl"

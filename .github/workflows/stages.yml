@@ -18,13 +18,16 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # earlier releases are taken from the history
           persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version-file: .node-version
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

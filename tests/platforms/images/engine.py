@@ -13,6 +13,8 @@ from typing import Any
 
 import psutil
 
+from tests.platforms.images.base import PYTHON_HOME
+
 WAIT_LIMIT = 90.0
 
 _MOUNT_AND_RUN = """
@@ -93,7 +95,7 @@ class Builder:
         container = self._buildah("from", "scratch")
         for folder in folders:
             self._buildah("add", container, str(folder), "/")
-        self._buildah("config", "--env=PATH=/usr/local/bin:/usr/sbin:/usr/bin", container)
+        self._buildah("config", f"--env=PATH={PYTHON_HOME}/bin:/usr/local/bin:/usr/sbin:/usr/bin", container)
         self._buildah("commit", "--rm", container, name)
 
     def build(self, context: Path, file: str) -> Image:

@@ -34,7 +34,7 @@ PYTHON = HOME / "python"
 WHEELS = HOME / "wheels"
 """The libraries, for a pip under Wine."""
 WINE = Path("/usr/lib/wine")
-VERSION = "3.13"
+VERSION = "3.14"
 
 _PREFIX = HOME / "prefix"
 """Drive C: and the registry, as each run finds them."""
@@ -60,7 +60,7 @@ def install() -> None:
         fcntl.flock(lock, fcntl.LOCK_EX)
         servers.program("ip")
         servers.program("wine64", folder=WINE)
-        installed = HOME / "libraries.txt"
+        installed = HOME / f"libraries-{VERSION}.txt"
         if not installed.exists():
             _install_python()
             _make_prefix()

@@ -2,7 +2,7 @@
 
 * `sys.platform` equals "darwin" for ringcast, its tests, scripts and `multiprocessing`. Other libraries see Linux.
 * Linux's own names are missing, and so are ``/proc``, ``/sys`` and ``/dev/shm``, except for psutil.
-* The selector is a kqueue, which is closed in a forked child, as from Python 3.12.1. uvloop, which would use epoll
+* The selector is a kqueue, which is closed in a forked child. uvloop, which would use epoll
   here, is missing.
 * There are no abstract sockets, and the loopback has one IPv4 address.
 * A socket is lost if its sender closes it before it has been received (bpo-14669).
