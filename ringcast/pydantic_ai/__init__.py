@@ -11,13 +11,14 @@ import math
 import re
 from collections import deque
 from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from typing import Any, ClassVar, Literal, cast
 
-from ringcast import current_run
+from ringcast import RunCancelled, current_run
 from ringcast._agents.approvals import Approver, Question, denial_text, require_approvals_option, tool_question
 from ringcast._agents.cancellation import watched
 from ringcast._agents.errors import RETRY_AFTER_MAX, is_transient
@@ -86,6 +87,7 @@ class _AgentRun:
         recorded_calls: The place in the history, the name and the tool of each recorded tool call and approval that is
             yet to be checked, oldest first.
         reported: The ids of the tool calls since the last model call whose steps have emitted their results.
+        conversation: The library's own list of the messages, once a tool has been called. ``wrap_run`` gets a copy.
         has_approvals: Whether the history has an approval of this agent run.
         model_step: The name of the step of its latest model call.
         marked_calls: The tool of each call of that answer that is no step, has begun in an earlier execution, and has
@@ -101,6 +103,7 @@ class _AgentRun:
     is_judged: bool
     recorded_calls: deque[tuple[float, str, str]] = field(default_factory=deque[tuple[float, str, str]])
     reported: set[str] = field(default_factory=set[str])
+    conversation: list[messages.ModelMessage] = field(default_factory=list[messages.ModelMessage])
     has_approvals: bool = False
     model_step: str = ""
     marked_calls: dict[str, str] = field(default_factory=dict[str, str])
@@ -320,9 +323,30 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
             # That is how an unknown tool or wrong arguments end an agent which has no retries left.
             await agent_run.require_recorded_calls(before=math.inf)
             raise
+        except RunCancelled:
+            if self._approver.events == "ag-ui":
+                await self._emit_last_results(run, agent_run)
+            raise
         finally:
             _agent_run.reset(run_token)
             _prefix.reset(prefix_token)
+
+    async def _emit_last_results(self, run: CurrentRun, agent_run: _AgentRun) -> None:
+        """Emit the results that the next model call would have emitted. Users must see what the tools have done."""
+        # A model call that was refused or cut off leaves a partial response at the end.
+        requests = [message for message in agent_run.conversation if isinstance(message, messages.ModelRequest)]
+        unreported = _unreported_results(agent_run, requests)
+        if not unreported:
+            return
+
+        async def emit() -> None:
+            output = self._approver.output.new_output()
+            for call_id, content in unreported:
+                output.result(call_id, content)
+
+        with suppress(RunCancelled):  # Each task hears of a cancellation once, and this one may not have yet.
+            await check_cancellation(run)
+        await run.step(f"{agent_run.prefix}: last results", emit)
 
     async def wrap_tool_execute(self, ctx: RunContext[AgentDepsT], **call: Any) -> Any:
         """Prevent tools from starting after a cancellation, including those that are not steps."""
@@ -335,6 +359,7 @@ class RingcastDurability(durable_exec.BaseDurabilityCapability[AgentDepsT]):
         execute = partial(super().wrap_tool_execute, ctx, **call)
         agent_run = _agent_run.get()
         if agent_run is not None:
+            agent_run.conversation = ctx.messages
             mark = agent_run.mark_of(part.tool_call_id, part.tool_name)
             agent_run.marked_calls.pop(mark, None)
             if not _is_step(call["tool_def"]):

@@ -145,7 +145,9 @@ async def test_whenever_a_refund_is_stopped_its_followers_hear_whether_it_was_pa
             await asyncio.sleep(wait_ms / 1000)
             assert await chat.interrupt() == 1
             await asyncio.gather(approving, asyncio.sleep(5), return_exceptions=True)
-            [told] = [event["value"] async for event in ag_ui.follow(run) if event["type"] == "CUSTOM"]
+            events = [event async for event in ag_ui.follow(run)]
+            [told] = [event["value"] for event in events if event["type"] == "CUSTOM"]
+            assert [event["content"] for event in events if event["type"] == "TOOL_CALL_RESULT"] == told, wait_ms
             paid = await c.ref(refunds.Refunds, str(wait_ms)).total()
             assert told == (["I have refunded 500 cents, and 500 in all."] if paid else []), wait_ms
             *_, end = [line async for line in streams.as_text(run, None)]

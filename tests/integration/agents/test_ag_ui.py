@@ -23,7 +23,7 @@ from langgraph.prebuilt import ToolNode, tools_condition
 from langgraph.types import interrupt
 from pydantic import TypeAdapter
 
-from ringcast import Node, ag_ui, start, using
+from ringcast import Node, RunCancelled, ag_ui, current_run, start, using
 from ringcast.langgraph import RingcastSaver, invoke
 from ringcast.openai_agents import durable
 from ringcast.pydantic_ai import RingcastDurability
@@ -117,6 +117,43 @@ async def test_each_library_gives_the_same_events(
     pieces = [event["delta"] for event in events if event["type"] == "TEXT_MESSAGE_CONTENT"]
     assert ("".join(pieces), len(pieces) > 1) == (ANSWER, stream)
     assert [event["content"] for event in events if "content" in event] == ["saw-text0", "paid"]
+
+
+@pytest.mark.parametrize("prompt", ["@settle", "@settle+look", "@settle+linger"])
+async def test_a_cancellation_does_not_hide_the_result_of_a_tool_that_is_no_step(
+    node: Node, client: Any, prompt: str
+) -> None:
+    is_waiting = asyncio.Event()
+
+    async def wait() -> None:
+        is_waiting.set()
+        await asyncio.Event().wait()
+
+    async def settle() -> str:
+        """Pay, even if the run is cancelled meanwhile."""
+        run = current_run()
+        assert run is not None
+        with contextlib.suppress(RunCancelled):
+            await run.step("wait", wait)
+        return "paid"
+
+    async def linger() -> None:
+        """Never begin, because the cancellation comes first."""
+
+    is_parallel = "look" in prompt
+    tools: Any = [pydantic_ai.Tool[Any](settle, durable=False, sequential=not is_parallel), look, linger]
+    durability = RingcastDurability[Any](events="ag-ui")
+    agent = pydantic_ai.Agent(model_of(client), name="a", tools=tools, capabilities=[durability])
+
+    async def answer() -> None:
+        await agent.run(prompt)
+
+    run = await begin(node, answer)
+    await is_waiting.wait()
+    await run.cancel()
+    events: list[Any] = [event async for event in ag_ui.follow(run)]
+    assert [event.get("content") for event in events].count("paid") == 1
+    assert (events[-1]["type"], events[-1]["code"]) == ("RUN_ERROR", "cancelled")
 
 
 @pytest.fixture(scope="module")
