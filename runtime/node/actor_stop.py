@@ -16,17 +16,18 @@ POLL = 0.02
 
 
 async def stop_actor(reports: Reports, name: str, *, is_forced: bool) -> None:
-    """Stop the actor of this name, and wait until it has ended. If `is_forced`, its running turns are cancelled."""
-    wanted, (key, *_) = parse_actor(name)
-    actor_class = reports.actor_class(wanted)
+    """Stop the actor of this full name, and wait until it has ended. If `is_forced`, its turns are cancelled."""
+    class_name, (key, *_) = parse_actor(name)
     supervision = reports.supervision
-    cell = actor_class.cells.get(key)
+    # This node may never have heard of the class of an actor that waits for a node.
+    actor_class = reports.host.classes.by_name.get(class_name)
+    cell = None if actor_class is None else actor_class.cells.get(key)
     forcing = reports.host.background(_cancel_turns(cell)) if is_forced and cell is not None else None
     try:
         if is_spawned(key):
-            await supervision.stop(supervision.spawner.make_ref(actor_class, key))
+            await supervision.stop(supervision.spawner.make_untyped_ref(class_name, key))
         else:
-            await supervision.stopper.deactivate(actor_class.name, key)
+            await supervision.stopper.deactivate(reports.actor_class(class_name).name, key)
     finally:
         if forcing is not None:
             forcing.cancel()

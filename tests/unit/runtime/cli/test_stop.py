@@ -1,16 +1,18 @@
 """`ringcast stop`, against running nodes."""
 
 import asyncio
+import itertools
 import json
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from ringcast import Actor, ActorStopped, CallError, ChildSpec, Labels, Supervisor, props, submit
+from ringcast import Actor, ActorStopped, CallError, ChildSpec, Labels, Node, Supervisor, props, submit
 from ringcast.runtime.node.node_requests import NodeRequests
 from tests.unit.runtime.cli.beside_nodes import invoke
-from tests.unit.runtime.places import Place, eventually, gates, raised
+from tests.unit.runtime.places import Place, eventually, gates, new_cluster, raised
 
 
 class Cook(Actor, name="stop.Cook"):
@@ -57,6 +59,30 @@ async def test_an_actor_that_waits_for_a_node_ends(place: Place) -> None:
     await place.node.spawn(props(Cook, "ann"), name="ann", on=Labels(stove="gas"))
     assert (await command(place, "Cook(/ann)"))[0] == 0
     assert await place.node.lookup(Cook, "ann") is None
+
+
+class Oven(Actor, name="stop.Oven", placement=Labels(stove="gas")):
+    """No member hosts it."""
+
+
+@pytest.mark.slow
+async def test_a_worker_without_the_class_stops_an_actor_that_waits_for_a_node(tmp_path: Path) -> None:
+    cluster = new_cluster()
+    async with Node(cluster=cluster, discovery=[]) as node:
+        up = "-m", "ringcast", "up", f"--cluster={cluster}", f"--seed={node.address}"
+        worker = await asyncio.create_subprocess_exec(sys.executable, *up, cwd=tmp_path)
+        try:
+            await node.wait_for_members(2, 60)
+            [address] = [member.address for member in node.members if member.id != node.id]
+            # With several names, each node leads the row of some.
+            for name, cls in itertools.product("abcd", [Cook, Oven]):
+                await node.spawn(props(cls), name=name, on=Labels(stove="gas"))
+                result = await invoke("stop", cls.__name__, name, f"--node={address}", f"--cluster={cluster}")
+                assert result == (0, f"stop.{cls.__name__}(/{name}) has stopped\n", "")
+                assert await node.lookup(cls, name) is None
+        finally:
+            worker.terminate()
+            await worker.wait()
 
 
 async def test_a_child_stops_alone_and_a_supervisor_with_its_children(place: Place) -> None:
