@@ -11,6 +11,7 @@ from ringcast import TRANSIENT, Actor, Device, Node, job, props, task
 
 from ..record import DeviceUse, record
 from .operations import ERRORS
+from .tasks import PRIORITIES
 
 SIZES = {"gpu:0": 8, "gpu:1": 4}
 """The devices of each node."""
@@ -68,7 +69,7 @@ async def use_device(node: Node, rng: Random) -> None:
         return
     with contextlib.suppress(*ERRORS):
         if kind == "task":
-            await node.tasks(on=on).submit(render, id, size, count, seconds)
+            await node.tasks(on=on, priority=rng.choice(PRIORITIES)).submit(render, id, size, count, seconds)
         else:
             await (await node.enqueue(transcribe, id, seconds)).result()
         # Only its last use is known to have run to its end. Earlier ones may have been killed.

@@ -29,17 +29,21 @@ async def wait(id: int) -> int:
 
 FUNCTIONS: list[Any] = [compute, wait]
 
+PRIORITIES = [0, 0, -1, 1, 2]
+
 
 async def submit(node: Node, rng: Random) -> None:
     one = _planned(rng, retries=rng.choice([0, 3]))
     with attempt(one):
-        one.result = await node.tasks(retries=one.retries).submit(rng.choice(FUNCTIONS), one.id)
+        tasks = node.tasks(retries=one.retries, priority=rng.choice(PRIORITIES))
+        one.result = await tasks.submit(rng.choice(FUNCTIONS), one.id)
 
 
 async def spread(node: Node, rng: Random) -> None:
     many = [_planned(rng, retries=3) for _ in range(rng.choice([3, 30]))]
     with attempt(many[0]):
-        results = await node.map(rng.choice(FUNCTIONS), [one.id for one in many])
+        tasks = node.tasks(priority=rng.choice(PRIORITIES))
+        results = await tasks.map(rng.choice(FUNCTIONS), [one.id for one in many])
         for one, result in zip(many, results, strict=True):
             one.outcome, one.result = "ok", result
 
