@@ -7,11 +7,9 @@ names or whose actor has written it, else by a node on the running event loop, e
 from __future__ import annotations
 
 import contextlib
-import logging
 import re
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Generator, Mapping
 from contextvars import ContextVar
-from io import StringIO
 from typing import Any, NamedTuple
 
 from ringcast.interpreter.event_loop import running_loop
@@ -19,13 +17,9 @@ from ringcast.logger import event_fields
 from ringcast.system.forks import notify_after_fork
 
 from ...actors.turn import Turn, running_turn
-from .printable import without_colours
-from .quoting import exc_info_of, print_traceback
 from .recent import LineOrigin, RecentLog
 
 _UNIQUE_ID = re.compile("[0-9a-f]{32}")
-_SHOWN_APART = ("event", "level", "timestamp", "exc_info", "node", "actor")
-"""The fields of an event that do not follow its text as ``name=value``."""
 
 
 class LineKeeper(NamedTuple):
@@ -120,32 +114,3 @@ def _origin_of_event(fields: Mapping[str, Any]) -> LineOrigin:
     is_message = "target" in fields
     is_run = ("actor" in fields or "row" in fields) and not is_message and _UNIQUE_ID.fullmatch(id)
     return LineOrigin(str(fields["node"]), actor, id if is_run else None)
-
-
-def keep_event(method: str, event: Mapping[str, Any], shown: Callable[[object], str]) -> None:
-    """Keep an event that is about to be rendered. `shown` makes a text of a value, as the renderer will."""
-    with contextlib.suppress(Exception):  # The `__str__` of a field may raise.
-        keeper = current_keeper(event)
-        if keeper is None:
-            return
-        text = StringIO()
-        text.write(str(event.get("event")))
-        for name, value in event.items():
-            if name not in _SHOWN_APART or (name == "node" and value != keeper.origin.node):
-                word = value if isinstance(value, str) else shown(value)
-                text.write(f" {name}={word!r}" if len(word.split()) != 1 else f" {name}={word}")
-        if raised := exc_info_of(event.get("exc_info")):
-            print_traceback(text, raised)
-        keeper.keep(_level_of(method), text.getvalue())
-
-
-def keep_rendered(method: str, line: str | bytes, fields: Mapping[str, Any]) -> None:
-    """Keep an event as the application's own processors have rendered it."""
-    with contextlib.suppress(Exception):  # They may have returned anything.
-        if (keeper := current_keeper(fields)) is not None:
-            text = line if isinstance(line, str) else line.decode(errors="backslashreplace")
-            keeper.keep(_level_of(method), without_colours(text))
-
-
-def _level_of(method: str) -> int:
-    return logging.ERROR if method == "exception" else logging.getLevelNamesMapping().get(method.upper(), logging.INFO)

@@ -1,19 +1,13 @@
 """Watches what the application's handlers make of each `logging` record, and keeps no more than that.
 
 A handler of ringcast's own would not do: it would turn `logging.basicConfig` and the last resort off, and miss the
-other handlers' filters. So three methods of `logging` are wrapped. They behave as before, and no filter sees a record
-twice. A record is kept if
-
-* some handler has taken it, or the application has no handler at all, and
-* no handler's filter objects to its content. One that only selects by level or by logger does not object.
-
-Its text is the message and the traceback, unless a formatter has changed those. Then it is what that has written.
+other handlers' filters. So three methods of `logging` are wrapped, and behave as before. A record is kept if some
+handler has taken it, or if it has reached a root logger without handlers. `filtering` decides what is left of it.
 """
 
 from __future__ import annotations
 
 import contextlib
-import copy
 import functools
 import logging
 import logging.handlers
@@ -23,9 +17,8 @@ from collections.abc import Callable, Generator, Iterator
 from contextvars import ContextVar
 from typing import Any
 
+from .filtering import Verdicts, is_own
 from .keeping import current_keeper, is_keeping
-from .printable import without_colours
-from .redaction import letters_and_digits
 from .reporters import handlers_of, unguarded
 
 Keep = Callable[[int, str], None]
@@ -34,10 +27,12 @@ Keep = Callable[[int, str], None]
 QUEUED_MAX = 1000
 """How many records may wait for a `QueueListener`. It may be in another process, and then they wait for ever."""
 
-_PLAIN = logging.Formatter()
+QUEUES_MAX = 4
+"""A record that goes into more queues than this is not kept."""
 
 _passage: ContextVar[_Passage | None] = ContextVar("ringcast_record_passage", default=None)
 _queued: OrderedDict[tuple[object, ...], _Passage] = OrderedDict()
+"""By the record's identity, and a number that tells its copies in several queues apart."""
 _left_out: weakref.WeakSet[logging.LogRecord] = weakref.WeakSet()
 _keep_elsewhere: Keep | None = None
 
@@ -51,84 +46,50 @@ class _Passage:
 
     Attributes:
         handlers: Those that the record is being given to. Sentry, for one, calls a further handler meanwhile.
+        running: Those that are at work on it. A handler that one of them calls counts too.
     """
 
     def __init__(self, record: logging.LogRecord, keep: Keep) -> None:
         self.handlers: list[logging.Handler] = []
+        self.running: list[logging.Handler] = []
+        self.verdicts = Verdicts(record)
         self._is_last_part = [True]
         """An item for each call that has yet to end: the logger's, and a listener's. A lock could hang a fork."""
-        self._record = record
-        self._keep = keep
-        self._takers: list[tuple[logging.Handler, logging.LogRecord]] = []
-        self._rejecters: list[logging.Handler] = []
-        self._queued_text: str | None = None
-        """What a queue has copied, perhaps before another handler's filter has changed the record."""
+        self._keep: Keep | None = keep
 
-    def expect_listener(self) -> None:
-        """Wait for a `QueueListener` too, which may get the record at any moment from now on."""
-        identity = _identity(self._record)
-        with contextlib.suppress(Exception):  # The message is malformed.
-            self._queued_text = _plain_text(self._record)
-        if _queued.get(identity) is not self:
-            self._is_last_part.append(False)
-            _queued[identity] = self
+    def concerns(self, handler: logging.Handler, record: logging.LogRecord) -> bool:
+        """Return whether a call of a handler is part of this passage."""
+        own = self.verdicts.record
+        return (record is own or _identity(record) == _identity(own)) and bool(self.running or handler in self.handlers)
+
+    def expect_listener(self) -> tuple[object, ...]:
+        """Wait for a `QueueListener` too, which may get the record from now on. Return the key in `_queued`."""
+        self.verdicts.expect_copy()
+        self._is_last_part.append(False)
+        key = next((key for key in _keys_of(self.verdicts.record) if key not in _queued), ())
+        _queued[key] = self
         if len(_queued) > QUEUED_MAX:
             _queued.popitem(last=False)
+        return key
 
     def note(self, handler: logging.Handler, record: logging.LogRecord, outcome: object) -> None:
-        """Take what `Handler.handle` has returned. That may be a record in place of the given one."""
-        if not outcome:
-            self._rejecters.append(handler)
-        elif not isinstance(handler, logging.handlers.QueueHandler | logging.handlers.MemoryHandler):
-            # Those two pass it on to other handlers, whose filters have the last word.
-            self._takers.append((handler, outcome if isinstance(outcome, logging.LogRecord) else record))
+        """Take what `Handler.handle` has returned."""
+        try:
+            self.verdicts.note(handler, record, outcome)
+        except Exception:  # The handlers behind it cannot be asked.
+            self._keep = None
 
     def end_part(self) -> None:
         """Keep the record, if all handlers have had their say."""
-        record = self._record
+        verdicts = self.verdicts
         with contextlib.suppress(Exception):  # The message is malformed, which the handlers have reported.
-            if not self._is_last_part.pop() or not self._takers:
+            if not self._is_last_part.pop() or self._keep is None:
                 return
-            for handler in self._rejecters:
-                if _objects_to_content(handler, tuple(map(id, handler.filters)), record.name, record.levelno):
-                    return
-            self._keep(self._takers[-1][1].levelno, self._text())
-
-    def _text(self) -> str:
-        """Return the message with its traceback, or else the last text in which a handler has changed them."""
-        original = _plain_text(self._record)
-        text = original
-        for handler, record in self._takers:
-            plain = original if record is self._record else _plain_text(record)
-            written = plain if _is_plain(handler) else without_colours(handler.format(record))
-            if plain in written or letters_and_digits(plain) in letters_and_digits(written):
-                written = plain
-            if written not in (original, self._queued_text):
-                text = written
-        return text
-
-
-def _plain_text(record: logging.LogRecord) -> str:
-    return _PLAIN.format(copy.copy(record))  # A formatter leaves its traceback in the record, for the next to use.
-
-
-def _is_plain(handler: logging.Handler) -> bool:
-    formatter = handler.formatter or _PLAIN
-    return type(formatter) is logging.Formatter and type(handler).format is logging.Handler.format
-
-
-@functools.lru_cache(1024)
-def _objects_to_content(handler: logging.Handler, _filter_ids: tuple[int, ...], name: str, level: int) -> bool:
-    """Return whether a handler that has rejected a record would take an empty one of that logger and level.
-
-    The answer is remembered for as long as it has the same filters.
-    """
-    trial = logging.Filterer()
-    try:
-        trial.filters = [copy.copy(one) for one in handler.filters]  # A filter may remember what it has seen.
-        return bool(trial.filter(logging.LogRecord(name, level, "", 0, "", (), None)))
-    except Exception:
-        return True
+            if is_own(verdicts.record) and not verdicts.takers and not verdicts.has_objection():
+                for handler in list(verdicts.rejecters):  # They are meant for other records, but may also redact.
+                    verdicts.ask(handler, verdicts.record)
+            if verdicts.takers and not verdicts.has_objection():
+                self._keep(verdicts.takers[-1][1].levelno, verdicts.text())
 
 
 def outlets_of(logger: logging.Logger) -> Iterator[logging.Handler]:
@@ -141,7 +102,7 @@ def outlets_of(logger: logging.Logger) -> Iterator[logging.Handler]:
 def is_watched_by(handler: logging.Handler) -> bool:
     """Return whether the record that a handler is emitting will be judged here."""
     passage = _passage.get()
-    return passage is not None and handler in passage.handlers
+    return passage is not None and handler in passage.running
 
 
 def leave_out(record: logging.LogRecord) -> None:
@@ -172,9 +133,15 @@ def _begin_passage(logger: logging.Logger, record: logging.LogRecord) -> _Passag
         last_resort = logging.lastResort
         if last_resort is not None and not logger.hasHandlers() and record.levelno >= last_resort.level:
             passage.handlers = [last_resort]
-        else:
+        elif _reaches_root(logger):  # Otherwise the application has silenced it.
             passage.note(logging.NullHandler(), record, True)
     return passage
+
+
+def _reaches_root(logger: logging.Logger) -> bool:
+    while logger.parent is not None and logger.propagate:
+        logger = logger.parent
+    return logger.parent is None
 
 
 @contextlib.contextmanager
@@ -192,6 +159,13 @@ def _watching(passage: _Passage | None) -> Generator[None]:
 def _identity(record: logging.LogRecord) -> tuple[object, ...]:
     """Return what the copy of a record in a queue has in common with it."""
     return record.created, record.name, record.lineno, record.thread
+
+
+def _keys_of(record: logging.LogRecord) -> Iterator[tuple[object, ...]]:
+    """Yield the keys that a record may have in `_queued`."""
+    identity = _identity(record)
+    for number in range(QUEUES_MAX):
+        yield *identity, number
 
 
 @functools.cache
@@ -213,14 +187,16 @@ def watch_records() -> None:
     @functools.wraps(handle)
     def handle_watched(self: logging.Handler, record: logging.LogRecord) -> Any:
         passage = _passage.get()
-        if passage is None or self not in passage.handlers:
+        if passage is None or not passage.concerns(self, record):
             return handle(self, record)
-        is_queue = isinstance(self, logging.handlers.QueueHandler)
-        if is_queue:
-            passage.expect_listener()
-        outcome = handle(self, record)
+        key = passage.expect_listener() if isinstance(self, logging.handlers.QueueHandler) else None
+        passage.running.append(self)
+        try:
+            outcome = handle(self, record)
+        finally:
+            passage.running.remove(self)
         passage.note(self, record, outcome)
-        if is_queue and not outcome and _queued.pop(_identity(record), None) is not None:
+        if key is not None and not outcome and _queued.pop(key, None) is not None:
             passage.end_part()
         return outcome
 
@@ -228,7 +204,7 @@ def watch_records() -> None:
     def handle_queued_watched(self: logging.handlers.QueueListener, record: logging.LogRecord) -> None:
         passage = None
         with contextlib.suppress(AttributeError):  # A subclass may put anything into its queue.
-            passage = _queued.pop(_identity(record), None)
+            passage = next(filter(None, (_queued.pop(key, None) for key in _keys_of(record))), None)
         if passage is not None:
             passage.handlers = [*passage.handlers, *self.handlers]
         with _watching(passage):
@@ -241,16 +217,3 @@ def watch_records() -> None:
     ]
     for cls, name, wrapper in patches:
         setattr(cls, name, wrapper)
-
-
-def keep_without_logging(logger: logging.Logger, record: logging.LogRecord, keep: Keep) -> None:
-    """Keep what a logger's filters and formatters would leave of a record, which no handler gets."""
-    with contextlib.suppress(Exception):  # One of them has raised.
-        outcome: object = logger.filter(record)
-        if not outcome:
-            return
-        record = outcome if isinstance(outcome, logging.LogRecord) else record
-        passage = _Passage(record, keep)
-        for handler in list(outlets_of(logger)) or [logging.NullHandler()]:
-            passage.note(handler, record, handler.filter(record))
-        passage.end_part()

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import logging
-from logging.handlers import QueueHandler
 from typing import Any
 
 from .keeping import current_keeper
-from .records import keep_without_logging, outlets_of
+from .own_events import keep_filtered
 from .setup import has_own_processors
 
 
@@ -17,11 +16,8 @@ def keep_traceback(failure: list[Any]) -> None:
     keeper = current_keeper()
     if keeper is None or not traceback:
         return
-    logger = logging.getLogger("ringcast")
-    if has_own_processors() and not any(isinstance(handler, QueueHandler) for handler in outlets_of(logger)):
-        record = logger.makeRecord(logger.name, logging.WARNING, __file__, 0, traceback.rstrip(), (), None)
-        keep_without_logging(logger, record, keeper.keep)
-        return
-    # Processors, and the handlers behind a queue, cannot be asked without logging. So no text of the error is kept.
     places = [line for line in traceback.split("\n") if line.startswith('  File "')]
-    keeper.keep(logging.WARNING, "\n".join(["Traceback (most recent call last):", *places, class_name]))
+    without_texts = "\n".join(["Traceback (most recent call last):", *places, class_name])
+    # The application's structlog processors cannot be asked without logging.
+    text = traceback.rstrip() if has_own_processors() else without_texts
+    keep_filtered(keeper, logging.WARNING, text, {}, otherwise=without_texts)

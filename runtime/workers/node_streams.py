@@ -1,4 +1,4 @@
-"""`NodeStreams`: writes the bytes that workers print to the node's own standard output and error.
+"""`NodeStream`: writes the bytes that workers print to the node's own standard output or error.
 
 It never blocks the event loop. While a stream's reader is behind, the workers that print wait, as they would if they
 wrote to it themselves.
@@ -20,24 +20,25 @@ RETRY_SECONDS = 0.005
 LONGEST_RETRY_SECONDS = 0.2
 
 
-class NodeStreams:
-    """The output that has yet to be written, in its order.
+class NodeStream:
+    """One stream's output that has yet to be written, in its order.
 
     Attributes:
         backlog_bytes: Its size.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_error: bool) -> None:
         """Begin with no backlog."""
         self.backlog_bytes = 0
-        self._backlog = deque[tuple[bool, bytes]]()
+        self._is_error = is_error
+        self._backlog = deque[bytes]()
         self._waiting: dict[Callable[[], None], None] = {}
         self._timer: asyncio.TimerHandle | None = None
 
-    def write(self, data: bytes, *, is_error: bool) -> None:
-        """Write to one of the streams, now or later."""
+    def write(self, data: bytes) -> None:
+        """Write now or later."""
         if self.backlog_bytes < BACKLOG_BYTES_MAX:
-            self._backlog.append((is_error, data))
+            self._backlog.append(data)
             self.backlog_bytes += len(data)
         if self._timer is None:
             self._write_backlog(RETRY_SECONDS)
@@ -59,11 +60,11 @@ class NodeStreams:
     def _write_backlog(self, pause: float) -> None:
         self._timer = None
         while self._backlog:
-            is_error, data = self._backlog.popleft()
-            written = _write(data, is_error=is_error)
+            data = self._backlog.popleft()
+            written = _write(data, is_error=self._is_error)
             self.backlog_bytes -= written
             if written < len(data):
-                self._backlog.appendleft((is_error, data[written:]))
+                self._backlog.appendleft(data[written:])
                 pause = RETRY_SECONDS if written else min(2 * pause, LONGEST_RETRY_SECONDS)
                 self._timer = asyncio.get_running_loop().call_later(pause, self._write_backlog, pause)
                 return

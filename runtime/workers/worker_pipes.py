@@ -20,7 +20,7 @@ from ringcast.system.terminal import CAN_WRITE_WITHOUT_BLOCKING
 from ...actors.turn import current_turn
 from ..logs.keeping import LineKeeper, kept_by, origin_of
 from ..logs.recent import LineOrigin, RecentLog
-from .node_streams import NodeStreams
+from .node_streams import NodeStream
 from .output import BURST_BYTES, LINE_BYTES, RECORDS, STDERR, STDOUT, STREAMS, OutputAllowance, show
 from .printed_lines import PrintedLines
 
@@ -39,14 +39,15 @@ class WorkerOutput:
         """Keep the lines in this node's log."""
         self.node = node
         self.log = log
-        self.streams = NodeStreams()
+        self.streams = {STDOUT: NodeStream(is_error=False), STDERR: NodeStream(is_error=True)}
         self.open_pipes: set[Pipes] = set()
 
     async def close(self, seconds: float) -> None:
-        """Close all pipes, and wait this long at most for the reader of the node's streams."""
+        """Close all pipes, and wait this long at most for the reader of each of the node's streams."""
         for pipes in list(self.open_pipes):
             pipes.close()
-        await self.streams.close(seconds)
+        for stream in self.streams.values():
+            await stream.close(seconds)
 
 
 class Pipes:
@@ -74,6 +75,8 @@ class Pipes:
         self._allowance = OutputAllowance()
         self._released: asyncio.Event | None = None
         """Exists while the pipes wait for the reader of the node's streams."""
+        self._awaited: set[NodeStream] = set()
+        """The streams to whose backlog they have added."""
         # The reader may outlast the turn that has started the worker, and must not keep that alive.
         self._reader = Context().run(PipeReader, descriptors, self._on_data, self._on_end)
         output.open_pipes.add(self)
@@ -81,7 +84,7 @@ class Pipes:
     @property
     def is_far_behind(self) -> bool:
         """Whether `drain` must not add to the backlog of the node's streams, until `wait_for_streams`."""
-        return self._released is not None and self._output.streams.backlog_bytes > PATIENT_BYTES
+        return self._released is not None and any(stream.backlog_bytes > PATIENT_BYTES for stream in self._awaited)
 
     async def wait_for_streams(self) -> None:
         """Wait until that backlog is written, or the worker has ended."""
@@ -178,14 +181,19 @@ class Pipes:
         self._pass_on(stream, data[:end])
 
     def _write_to_node(self, stream: str, data: bytes) -> None:
-        streams = self._output.streams
-        streams.write(data, is_error=stream == STDERR)
-        if streams.backlog_bytes and self._released is None:
-            self._released = asyncio.Event()
-            self._reader.hold()
-            streams.when_written(self._release)
+        target = self._output.streams[stream]
+        target.write(data)
+        if target.backlog_bytes and target not in self._awaited:
+            self._awaited.add(target)
+            target.when_written(functools.partial(self._on_written, target))
+            if self._released is None:
+                self._released = asyncio.Event()
+                self._reader.hold()
 
-    def _release(self) -> None:
+    def _on_written(self, stream: NodeStream) -> None:
+        self._awaited.remove(stream)
+        if self._awaited:
+            return
         assert self._released is not None
         self._released.set()
         self._released = None

@@ -2,6 +2,7 @@
 
 import contextlib
 import io
+import json
 import logging
 import logging.handlers
 import queue
@@ -189,3 +190,131 @@ def test_the_traceback_of_an_attempt_is_redacted_but_not_logged() -> None:
         keep_traceback(FAILURE)
     assert texts == ['Traceback:\n  File "a.py", line 1, in f\nOSError: ***']
     assert redacting.stream.getvalue() == ""
+
+
+@contextlib.contextmanager
+def queued(*handlers: logging.Handler) -> Generator[logging.Handler]:
+    records = queue.Queue[logging.LogRecord]()
+    listener = logging.handlers.QueueListener(records, *handlers)
+    listener.start()
+    try:
+        yield logging.handlers.QueueHandler(records)
+    finally:
+        listener.stop()
+
+
+class Delegating(logging.Handler):
+    def __init__(self, inner: logging.Handler) -> None:
+        super().__init__()
+        self.inner = inner
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.inner.handle(record)
+
+
+class AsJson(logging.Formatter):
+    def format(self, record: logging.LogRecord) -> str:
+        return json.dumps({"message": record.getMessage(), "error": repr(record.exc_info and record.exc_info[1])})
+
+
+class OncePerProcess:
+    def __init__(self) -> None:
+        self.seen: list[str] = []
+
+    def __call__(self, record: logging.LogRecord) -> bool:
+        self.seen.append(record.msg)
+        return len(self.seen) == 1
+
+
+def only_the_app(record: logging.LogRecord) -> bool:
+    return record.name == app.name
+
+
+@pytest.mark.parametrize("is_queued", [False, True])
+@pytest.mark.parametrize(
+    ("make", "left"),
+    [
+        (lambda: handler(redact), "***"),
+        (lambda: handler(redact, level=logging.ERROR), "***"),
+        (lambda: handler(only_the_app, redact), "***"),
+        (masking, "***"),
+        (lambda: handler(only_the_app), "hunter2"),
+        (lambda: handler(drop), None),
+    ],
+)
+def test_the_nodes_other_events_pass_the_filters_without_being_logged(
+    make: Callable[[], Any], left: str | None, is_queued: bool
+) -> None:
+    last = make()
+    with queued(last) as front, kept(front if is_queued else last) as texts:
+        own.info("fine", why="hunter2")
+        keep_traceback(FAILURE)
+    traceback = f'Traceback:\n  File "a.py", line 1, in f\nOSError: {left}'
+    assert texts == ([] if left is None else [f"fine why={left}", traceback])
+    assert last.stream.getvalue() == ""
+
+
+@pytest.mark.parametrize(("record_filter", "wanted"), [(redact, ["fine why=***"]), (drop, [])])
+def test_the_filters_of_ringcasts_logger_apply_to_its_events(
+    record_filter: Any, wanted: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(logging.getLogger("ringcast"), "filters", [record_filter])
+    with kept() as texts:
+        own.info("fine", why="hunter2")
+    assert texts == wanted
+
+
+def test_an_event_has_no_values_if_the_filters_are_in_another_process() -> None:
+    with kept(logging.handlers.QueueHandler(queue.Queue[logging.LogRecord]())) as texts:
+        own.info("fine", why="hunter2")
+        own.bind(trace="t").info("the application's hunter2")
+    assert texts == ["fine"]
+
+
+def test_an_event_does_not_use_up_a_filters_allowance() -> None:
+    limited = handler(OncePerProcess())
+    with kept(limited):
+        own.info("fine")
+        keep_traceback(FAILURE)
+        app.warning("the first")
+    assert limited.stream.getvalue() == "the first\n"
+
+
+def test_an_error_of_the_node_is_kept_though_the_handlers_are_for_other_loggers() -> None:
+    with kept(handler(only_the_app, redact)) as texts:
+        own.error("broken", why="hunter2")
+    assert texts == ["broken (node=n, why=***)"]
+
+
+def test_a_formatter_that_rearranges_does_not_undo_anothers_redaction() -> None:
+    as_json = handler()
+    as_json.setFormatter(AsJson())
+    with kept(masking(), as_json) as texts:
+        app.error("password hunter2", exc_info=OSError("full"))
+    assert texts == ['{"message": "password ***", "error": "OSError(\'full\')"}']
+
+
+@pytest.mark.parametrize("beside", [[], [handler()]])
+@pytest.mark.parametrize("wrap", [Delegating, lambda inner: logging.handlers.MemoryHandler(3, target=inner)])
+def test_the_filters_behind_another_handler_apply(wrap: Any, beside: list[logging.Handler]) -> None:
+    with kept(wrap(handler(lambda record: "card" not in record.msg, redact)), *beside) as texts:
+        app.warning("password %s", "hunter2")
+        app.warning("card 4111")
+        app.warning("harmless")
+    assert texts == ["password ***", "harmless"]
+
+
+def test_the_filters_behind_two_queues_apply() -> None:
+    with kept() as texts, queued(handler(drop)) as second, queued(handler()) as first:
+        logging.root.handlers = [first, second]
+        app.warning("password hunter2")
+        app.warning("harmless")
+    assert texts == ["harmless"]
+
+
+def test_a_silenced_logger_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(app, "handlers", [logging.NullHandler()])
+    monkeypatch.setattr(app, "propagate", False)
+    with kept() as texts:
+        app.warning("password hunter2")
+    assert texts == []
