@@ -133,10 +133,12 @@ class RecentLog:
                 self._drop_oldest_of(next(iter(self._entries.values())).source)
 
     def forget(self, actor: str) -> None:
-        """Drop the lines of an actor and of its runs."""
+        """Drop the lines of a keyed actor, of its runs, and of the actors that were spawned below it."""
+        below = f"(/{actor}/"  # The name of a spawned actor has its path in brackets.
         with self._lock:
             for source in list(self._sources.values()):
-                while source.origin.actor == actor and source.numbers:
+                name = source.origin.actor or ""
+                while (name == actor or below in name) and source.numbers:
                     self._drop_oldest_of(source)
 
     def _drop_oldest_of(self, source: _Source) -> None:

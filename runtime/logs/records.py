@@ -11,11 +11,12 @@ import contextlib
 import functools
 import logging
 import logging.handlers
+import queue
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable, Generator, Iterator
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Protocol
 
 from .filtering import Verdicts, is_own
 from .keeping import current_keeper, is_keeping
@@ -25,7 +26,10 @@ Keep = Callable[[int, str], None]
 """Takes the level and the text of a record."""
 
 QUEUED_MAX = 1000
-"""How many records may wait for a `QueueListener`. It may be in another process, and then they wait for ever."""
+"""How many records may wait for a `QueueListener`, besides those in this process's own queues.
+
+The listener may be in another process, and then they wait for ever.
+"""
 
 QUEUES_MAX = 4
 """A record that goes into more queues than this is not kept."""
@@ -34,7 +38,20 @@ _passage: ContextVar[_Passage | None] = ContextVar("ringcast_record_passage", de
 _queued: OrderedDict[tuple[object, ...], _Passage] = OrderedDict()
 """By the record's identity, and a number that tells its copies in several queues apart."""
 _left_out: weakref.WeakSet[logging.LogRecord] = weakref.WeakSet()
-_keep_elsewhere: Keep | None = None
+_own_queues: weakref.WeakSet[queue.Queue[Any] | queue.SimpleQueue[Any]] = weakref.WeakSet()
+_keep_elsewhere: RecordSender | None = None
+
+
+class RecordSender(Protocol):
+    """Sends a worker's records to its node."""
+
+    def keep(self, level: int, text: str) -> None:
+        """Send a record of the present call."""
+        ...
+
+    def keep_later(self) -> Keep:
+        """Return a function that sends a record of the present call, even after its end."""
+        ...
 
 
 class ForwardingHandler(logging.Handler):
@@ -49,26 +66,34 @@ class _Passage:
         running: Those that are at work on it. A handler that one of them calls counts too.
     """
 
-    def __init__(self, record: logging.LogRecord, keep: Keep) -> None:
+    def __init__(self, record: logging.LogRecord, keep: Keep, keep_later: Callable[[], Keep] | None) -> None:
         self.handlers: list[logging.Handler] = []
         self.running: list[logging.Handler] = []
         self.verdicts = Verdicts(record)
         self._is_last_part = [True]
         """An item for each call that has yet to end: the logger's, and a listener's. A lock could hang a fork."""
         self._keep: Keep | None = keep
+        self._keep_later = keep_later
 
     def concerns(self, handler: logging.Handler, record: logging.LogRecord) -> bool:
         """Return whether a call of a handler is part of this passage."""
         own = self.verdicts.record
         return (record is own or _identity(record) == _identity(own)) and bool(self.running or handler in self.handlers)
 
-    def expect_listener(self) -> tuple[object, ...]:
+    def expect_listener(self, handler: logging.handlers.QueueHandler) -> tuple[object, ...]:
         """Wait for a `QueueListener` too, which may get the record from now on. Return the key in `_queued`."""
         self.verdicts.expect_copy()
+        if self._keep is not None and self._keep_later is not None:
+            with contextlib.suppress(OSError, ValueError, RuntimeError):  # The pipe is closed, or being written to.
+                self._keep = self._keep_later()
+            self._keep_later = None
+        if isinstance(handler.queue, queue.Queue | queue.SimpleQueue):
+            _own_queues.add(handler.queue)
         self._is_last_part.append(False)
         key = next((key for key in _keys_of(self.verdicts.record) if key not in _queued), ())
         _queued[key] = self
-        if len(_queued) > QUEUED_MAX:
+        excess = len(_queued) - QUEUED_MAX
+        if excess > 0 and excess > sum(own.qsize() for own in _own_queues):
             _queued.popitem(last=False)
         return key
 
@@ -110,24 +135,25 @@ def leave_out(record: logging.LogRecord) -> None:
     _left_out.add(record)
 
 
-def send_records_to(keep: Keep) -> None:
-    """In a worker process, have a function take the records that its own handlers have let through."""
+def send_records_to(sender: RecordSender) -> None:
+    """In a worker process, have a sender take the records that its own handlers have let through."""
     global _keep_elsewhere
-    _keep_elsewhere = keep
+    _keep_elsewhere = sender
     watch_records()
 
 
 def _begin_passage(logger: logging.Logger, record: logging.LogRecord) -> _Passage | None:
     """Return the passage of a record, or None if nobody here would keep it."""
     keeper = current_keeper()
-    keep = _keep_elsewhere if keeper is None else keeper.keep
-    if keep is None or record in _left_out:
+    sender = _keep_elsewhere if keeper is None else None
+    taker = keeper or sender
+    if taker is None or record in _left_out:
         return None
     outlets = list(outlets_of(logger))
     if not outlets and keeper is None and any(isinstance(one, ForwardingHandler) for one in handlers_of(logger)):
         return None
 
-    passage = _Passage(record, keep)
+    passage = _Passage(record, taker.keep, None if sender is None else sender.keep_later)
     passage.handlers = outlets
     if not outlets and not any(outlets_of(logging.root)):
         last_resort = logging.lastResort
@@ -189,7 +215,7 @@ def watch_records() -> None:
         passage = _passage.get()
         if passage is None or not passage.concerns(self, record):
             return handle(self, record)
-        key = passage.expect_listener() if isinstance(self, logging.handlers.QueueHandler) else None
+        key = passage.expect_listener(self) if isinstance(self, logging.handlers.QueueHandler) else None
         passage.running.append(self)
         try:
             outcome = handle(self, record)

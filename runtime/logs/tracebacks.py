@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import logging
+import re
 from typing import Any
 
 from .keeping import current_keeper
 from .own_events import keep_filtered
 from .setup import has_own_processors
+
+_PLACE = re.compile(r'^(?: +\| )?  File ".*", line \d+, in .*', re.MULTILINE)
+"""A frame's line in a traceback. In an exception group it is indented behind a bar."""
 
 
 def keep_traceback(failure: list[Any]) -> None:
@@ -16,7 +20,7 @@ def keep_traceback(failure: list[Any]) -> None:
     keeper = current_keeper()
     if keeper is None or not traceback:
         return
-    places = [line for line in traceback.split("\n") if line.startswith('  File "')]
+    places = _PLACE.findall(traceback)
     without_texts = "\n".join(["Traceback (most recent call last):", *places, class_name])
     # The application's structlog processors cannot be asked without logging.
     text = traceback.rstrip() if has_own_processors() else without_texts

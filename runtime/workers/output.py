@@ -5,14 +5,18 @@ Redirecting the descriptors also catches subprocesses and C libraries, and loses
 
 On the third pipe, an object is a record for the submitter to log. An array is a note for ``ringcast logs``, about a
 record that the worker's own handlers take: its level and text, or a stream and the text that is about to be printed.
+A record that waits for a `QueueListener` may outlast its call. So a note `QUEUED` gives it a ticket at once, which the
+note with its text repeats.
 """
 
 from __future__ import annotations
 
 import contextlib
 import functools
+import itertools
 import json
 import logging
+import os
 import sys
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -20,12 +24,13 @@ from typing import Any
 from ringcast._timing.clock import monotonic
 
 from ..logs.recent import shortened
-from ..logs.records import ForwardingHandler, is_watched_by, send_records_to
+from ..logs.records import ForwardingHandler, Keep, is_watched_by, send_records_to
 
 STDOUT = "stdout"
 STDERR = "stderr"
 RECORDS = "records"
 STREAMS = (STDOUT, STDERR, RECORDS)
+QUEUED = "queued"
 
 BURST_BYTES = 1 << 20
 """How much of a worker's output may go to another node at once."""
@@ -133,6 +138,7 @@ class FallbackHandler(ForwardingHandler):
         super().__init__()
         self._records = open(pipe, "w", encoding="ascii", closefd=False)  # noqa: SIM115
         self._levels: Mapping[str, int] | None = None
+        self._tickets = itertools.count()
 
     def follow(self, levels: Mapping[str, int]) -> None:
         """Send the records that the submitter's levels let through."""
@@ -171,12 +177,22 @@ class FallbackHandler(ForwardingHandler):
             emit(handler, record)
 
         setattr(logging.StreamHandler, "emit", announce_and_emit)  # noqa: B010
-        send_records_to(self._send_note)
+        send_records_to(self)
 
-    def _send_note(self, kind: int | str, text: str) -> None:
+    def keep(self, level: int, text: str) -> None:
+        """See `RecordSender.keep`."""
+        self._send_note(level, text)
+
+    def keep_later(self) -> Keep:
+        """See `RecordSender.keep_later`."""
+        ticket = f"{os.getpid()}.{next(self._tickets)}"  # A fork writes to the same pipe.
+        self._send_note(QUEUED, "", ticket)
+        return functools.partial(self._send_note, ticket=ticket)
+
+    def _send_note(self, kind: int | str, text: str, ticket: str = "") -> None:
         self.acquire()
         try:
-            print(json.dumps([kind, shortened(text)]), file=self._records, flush=True)
+            print(json.dumps([kind, shortened(text), ticket]), file=self._records, flush=True)
         finally:
             self.release()
 

@@ -11,6 +11,7 @@ import codecs
 import contextlib
 import functools
 import json
+from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextvars import Context
 
@@ -21,11 +22,14 @@ from ...actors.turn import current_turn
 from ..logs.keeping import LineKeeper, kept_by, origin_of
 from ..logs.recent import LineOrigin, RecentLog
 from .node_streams import NodeStream
-from .output import BURST_BYTES, LINE_BYTES, RECORDS, STDERR, STDOUT, STREAMS, OutputAllowance, show
+from .output import BURST_BYTES, LINE_BYTES, QUEUED, RECORDS, STDERR, STDOUT, STREAMS, OutputAllowance, show
 from .printed_lines import PrintedLines
 
 PATIENT_BYTES = 1 << 20
 """From this backlog of the node's streams on, a worker that has added to it gets no further call finished."""
+
+TICKETS_MAX = 10_000
+"""For how many of a worker's queued records the origin is remembered. Those that a filter drops never arrive."""
 
 
 class WorkerOutput:
@@ -71,6 +75,7 @@ class Pipes:
         self._decoders = {stream: codecs.getincrementaldecoder("utf-8")("replace") for stream in STREAMS}
         self._unfinished: dict[str, bytes] = {}
         self._printed = {STDOUT: PrintedLines(), STDERR: PrintedLines()}
+        self._keepers_by_ticket = OrderedDict[str, LineKeeper]()
         self._has_printed = False
         self._allowance = OutputAllowance()
         self._released: asyncio.Event | None = None
@@ -137,34 +142,38 @@ class Pipes:
         keeper = self._keeper()
         # The records were read last, so they have the announcement of each echo among the printed bytes.
         notes, records = self._split_records(data[-1])
-        for kind, text in notes:
-            if isinstance(kind, str):
+        for kind, text, ticket in notes:
+            if kind == QUEUED:
+                self._keepers_by_ticket[ticket] = keeper
+                if len(self._keepers_by_ticket) > TICKETS_MAX:
+                    self._keepers_by_ticket.popitem(last=False)
+            elif isinstance(kind, str):
                 self._printed[kind].expect_echo(text)
 
         for stream, printed in zip(self._printed, data, strict=False):
             if printed:
                 self._printed[stream].add(printed, keeper)
                 self._take_printed(stream, printed)
-        for kind, text in notes:
+        for kind, text, ticket in notes:
             if isinstance(kind, int):
-                keeper.keep(kind, text)
+                self._keepers_by_ticket.pop(ticket, keeper).keep(kind, text)
         if records:
             with kept_by(keeper):
                 self._pass_on(RECORDS, records)
 
-    def _split_records(self, data: bytes) -> tuple[list[tuple[int | str, str]], bytes]:
+    def _split_records(self, data: bytes) -> tuple[list[tuple[int | str, str, str]], bytes]:
         """Return the notes and the records that end in some bytes of the third pipe."""
         if not data:
             return [], b""
         *lines, rest = (self._unfinished.pop(RECORDS, b"") + data).split(b"\n")
         if 0 < len(rest) <= BURST_BYTES:  # A part of a record cannot be parsed.
             self._unfinished[RECORDS] = rest
-        notes: list[tuple[int | str, str]] = []
+        notes: list[tuple[int | str, str, str]] = []
         for line in lines:
             if line.startswith(b"["):
                 with contextlib.suppress(ValueError):  # The task was interrupted while it wrote the line.
-                    kind, text = json.loads(line)
-                    notes.append((kind, text))
+                    kind, text, ticket = json.loads(line)
+                    notes.append((kind, text, ticket))
         return notes, b"".join(line + b"\n" for line in lines if line.startswith(b"{"))
 
     def _take_printed(self, stream: str, data: bytes) -> None:

@@ -19,6 +19,7 @@ version or the value that it has read, and the store removes nothing that has ch
   `agreed_date` keeps one wrong clock from deleting anything.
 * `erase_request` takes an erasure to the actor's owner, and `erasure` carries it out. `children` lists the spawned
   actors that it must erase too.
+* `erased_lines` removes an erased actor's lines from the members' recent logs.
 * `stored_actor` has what expiry, erasure and ``ringcast state`` share: access to a row without an activation.
 * `collector` removes leftovers. They wait in `candidates`, and `stored_receipts` reads them for a walk.
 

@@ -4,7 +4,9 @@ import contextlib
 import ctypes
 import json
 import logging
+import logging.handlers
 import os
+import queue
 import socket
 import subprocess
 import sys
@@ -16,14 +18,15 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, Backoff, Labels, Node, NodeConfig, Seeds, WorkerLost, job
+from ringcast import Actor, Backoff, DurableActor, Labels, Node, NodeConfig, Seeds, WorkerLost, job, props
 from ringcast.runtime.cli import log_reader
 from ringcast.runtime.cli.log_reader import LogReader
 from ringcast.runtime.cli.options import local_nodes
 from ringcast.runtime.logs import recent
+from ringcast.runtime.logs.recent import LineOrigin
 from ringcast.runtime.node.node_requests import NodeRequests
 from tests.unit.runtime.cli.beside_nodes import invoke
-from tests.unit.runtime.places import Place, new_cluster
+from tests.unit.runtime.places import Place, eventually, new_cluster
 
 log = logging.getLogger("lab")
 
@@ -44,6 +47,17 @@ class Studio(Actor, name="logs.Studio"):
         await camera.call(Camera.shoot)
 
 
+class Diary(DurableActor[int], name="logs.Diary"):
+    async def open(self) -> Any:
+        log.warning("of the actor")
+        return await self.context.spawn(props(Pen), name="pen")
+
+
+class Pen(Actor, name="logs.Pen"):
+    async def write(self) -> None:
+        log.warning("of its child")
+
+
 @job(name="logs.talk", tries=1)
 def talk(kind: str) -> None:
     match kind:
@@ -59,6 +73,16 @@ def talk(kind: str) -> None:
             logging.root.handlers[0].addFilter(lambda record: "secret" not in record.msg)
             log.warning("two\nlines")
             log.warning("secret")
+        case "into a queue":
+            logging.basicConfig(
+                force=True, handlers=[logging.handlers.QueueHandler(queue.Queue())], format="%(message)s"
+            )
+            log.warning("queued")
+        case "out of the queue":
+            (handler,) = logging.root.handlers
+            assert isinstance(handler, logging.handlers.QueueHandler)
+            with logging.handlers.QueueListener(handler.queue, logging.StreamHandler()):
+                print("listening")
         case "crash":
             print("last words")
             os._exit(3)
@@ -219,6 +243,26 @@ async def test_erasing_a_job_removes_its_lines(lab: Place) -> None:
     options = f"--node={lab.node.address}", f"--cluster={lab.node.cluster}", "--timeout=30"
     assert (await invoke("state", "erase", "logs.talk", id, "--yes", *options)).exit_code == 0
     assert line not in await lines(lab)
+
+
+async def test_erasure_reaches_all_members_and_the_actors_children(lab: Place) -> None:
+    former_owner = lab.node._parts.host.recent_log
+    for key in ("ann", "bob"):
+        pen = await lab.node.ref(Diary, key).open()
+        await pen.write()
+        former_owner.add(LineOrigin(lab.node.id, f"logs.Diary[{key!r}]"), logging.INFO, "before a move")
+
+    await lab.node.erase(lab.node.ref(Diary, "ann"))
+    await eventually(lambda: "['ann']" not in str(former_owner.read(None, 0)))
+    found = await lines(lab)
+    assert [line for line in found if "['ann']" in (line["actor"] or "")] == []
+    assert {line["text"] for line in found} >= {"of the actor", "of its child", "before a move"}
+
+
+async def test_a_record_that_waits_in_a_queue_belongs_to_the_job_that_has_logged_it(lab: Place) -> None:
+    first = await run_job(lab, talk, "into a queue")
+    assert await lines_of_job(lab, "out of the queue") == [("info", "listening")]
+    assert [(line["level"], line["text"]) for line in await lines(lab, "--run", first)] == [("warning", "queued")]
 
 
 async def test_a_clock_that_is_off_changes_neither_the_order_nor_since(

@@ -152,6 +152,7 @@ RPC_METHODS = {
     "open_handlers": "a client's lookup: see supervision/spawning/test_lookup.py",
     "erase": "erase",
     "deliver": "a sent message: see durable/test_send.py",
+    "forget_lines": "for full members only, after an erasure: see cli/test_logs_command.py",
     "date": NO_DATA,
     "expect_enqueued": NO_DATA,
     "senders": NO_DATA,

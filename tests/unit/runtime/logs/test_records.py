@@ -15,7 +15,7 @@ import structlog
 from ringcast.logger import get_logger
 from ringcast.runtime.logs.keeping import keeping_lines
 from ringcast.runtime.logs.recent import RecentLog
-from ringcast.runtime.logs.records import watch_records
+from ringcast.runtime.logs.records import QUEUED_MAX, watch_records
 from ringcast.runtime.logs.tracebacks import keep_traceback
 
 app = logging.getLogger("kept.app")
@@ -310,6 +310,24 @@ def test_the_filters_behind_two_queues_apply() -> None:
         app.warning("password hunter2")
         app.warning("harmless")
     assert texts == ["harmless"]
+
+
+def test_a_long_backlog_in_a_queue_is_kept_whole() -> None:
+    records = queue.SimpleQueue[logging.LogRecord]()
+    burst = [str(number) for number in range(QUEUED_MAX + 20)]
+    with kept(logging.handlers.QueueHandler(records)) as texts:
+        for text in burst:
+            app.warning(text)
+        with logging.handlers.QueueListener(records, handler()):
+            pass
+    assert texts == burst
+
+
+def test_the_places_in_an_exception_group_are_kept_without_its_texts() -> None:
+    place = '    |   File "a.py", line 1, in f'
+    with kept(logging.handlers.QueueHandler(queue.Queue[logging.LogRecord]())) as texts:
+        keep_traceback(["ExceptionGroup", "", f'{place}\n    | OSError: in\n  File "hunter2"\n', None])
+    assert texts == [f"Traceback (most recent call last):\n{place}\nExceptionGroup"]
 
 
 def test_a_silenced_logger_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
