@@ -95,7 +95,7 @@ HARSH = ("kill", "power", "pause", "suspend", "partition", "cut", "loss", "store
 WITH_ARBITER = ("storeless", "takeover")
 """The harsh faults that happen only where the store decides."""
 
-NEED_A_SERVER = frozenset({"arbiter", "tables", "enqueue"})
+NEED_A_SERVER = frozenset({"arbiter", "tables", "enqueue", "backlog"})
 """The features that rule out a borrowed store."""
 
 PLANNED = ("join", "leave")
