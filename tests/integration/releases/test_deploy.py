@@ -14,6 +14,7 @@ import psutil
 import pytest
 
 from tests.integration.releases.workers import Site, kill_family, running_site, until
+from tests.servers import postgresql_server
 
 pytestmark = pytest.mark.slow
 
@@ -95,10 +96,19 @@ def test_an_edit_and_its_rollback_reach_all_workers(site: Site) -> None:
     assert [worker.process.wait() for worker in workers] == [0, 0]
 
 
-def test_a_backlog_loses_and_repeats_no_job(site: Site) -> None:
-    workers = [site.worker(name, **store_of(site)) for name in "ab"]
+@pytest.fixture(params=["sqlite", "postgresql"])
+def store(request: pytest.FixtureRequest, site: Site) -> Iterator[dict[str, str]]:
+    if request.param == "sqlite":
+        yield store_of(site)
+    else:
+        with postgresql_server() as server:
+            yield {"RINGCAST_STORE": server.address}
+
+
+def test_a_backlog_loses_and_repeats_no_job(site: Site, store: dict[str, str]) -> None:
+    workers = [site.worker(name, **store) for name in "ab"]
     site.ringcast("deploy", "app")
-    site.environment |= store_of(site)
+    site.environment |= store
     site.python("for number in range(120): await node.enqueue(app.work, number)")
     until(lambda: site.lines("done"))
     site.edit(version="VERSION = 2")
@@ -184,6 +194,37 @@ def test_calls_wait_for_the_only_host_of_their_class(site: Site) -> None:
         site.ringcast("deploy", "app")
         assert calling.result() == "b 2"
     assert len(gpu.starts) == 3
+
+
+SERVED_MODEL = """
+import asyncio
+from ringcast import own_node
+
+class Served(Actor, name="app.Served", placement=Labels(gpu="yes")):
+    async def infer(self, number):
+        await asyncio.sleep(0.15)
+        note("inferred", number, VERSION)
+
+@job(name="app.ingest", tries=1, concurrency=8)
+async def ingest(number):
+    await own_node().ref(Served, 0).infer(number)
+    note("done", number)
+"""
+
+
+def test_jobs_with_one_try_outlast_the_restart_of_their_model(site: Site) -> None:
+    site.environment |= store_of(site)
+    site.worker("a")
+    site.worker("b", "--label", "gpu=yes")
+    site.edit(app=APP + SERVED_MODEL)
+    site.ringcast("deploy", "app")
+    site.python("for number in range(300): await node.enqueue(app.ingest, number)")
+    site.edit(version="VERSION = 2")
+    site.ringcast("deploy", "app")
+    until(lambda: len(site.lines("done")) >= 300)
+    inferred = [line.split() for line in site.lines("inferred")]
+    assert Counter(int(number) for number, _ in inferred) == Counter(range(300))
+    assert {version for _, version in inferred} == {"1", "2"}
 
 
 def test_new_and_returning_machines_host_only_the_current_release(site: Site) -> None:
