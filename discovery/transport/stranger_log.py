@@ -13,11 +13,12 @@ from ringcast.security.audit import audit_refusal
 from ringcast.security.generated_secrets import project_advice
 from ringcast.security.trust import Trust
 
-from ..messages.agreement import OWN_CLUSTER
+from ..messages.agreement import ONE_MACHINE, OWN_CLUSTER, is_about_stores
 from ..messages.codec import PROTOCOL
 from ..messages.membership import WrongCluster
 from ..messages.sizes import FRAME_BYTES_MAX
 from ..window import is_about_releases
+from .address import is_loopback, split_address
 from .link import Ending, MembershipLink
 
 __all__ = ["StrangerLog"]
@@ -98,6 +99,8 @@ class StrangerLog:
     def excluded(self, why: str, member: str, address: str) -> None:
         """Report that a member of this node's own cluster does not let this node join."""
         what = f"member {member} at {address} does not let this node {self._trust.node_id} join: {why}"
+        if is_about_stores(why) and is_loopback(split_address(address)[0]):
+            what += f". {ONE_MACHINE}"
         if not is_about_releases(why):
             what += f". {OWN_CLUSTER}"  # added here, because `why` has a limited length
         self._log_once(f"excluded by {address}", what)

@@ -263,7 +263,7 @@ class NodeInstance:
         if await self.parts.checkpoints.load():
             self.membership.wait_longer_for_address()
 
-        await self.membership.start(row)
+        await self.membership.start(row, self.parts.store.remember_lender)
         await first_view
         with contextlib.suppress(TimeoutError):  # the node is a member even if no majority grants a lease yet
             async with asyncio.timeout(self.parts.profile.lease):

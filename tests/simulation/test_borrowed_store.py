@@ -40,8 +40,8 @@ current: list[Cluster] = []
 
 
 @job(name="borrowing.work", concurrency=4)
-async def work(number: int) -> int:
-    await asyncio.sleep(1)
+async def work(number: int, seconds: float = 1) -> int:
+    await asyncio.sleep(seconds)
     runs.append((number, current[0].here().name))
     return number
 
@@ -133,6 +133,74 @@ async def test_a_call_that_has_waited_too_long_names_the_machine_and_has_no_effe
             assert f"waiting for node {hub_id}" in str(error)
         await c.start(hub)
         assert await hub.run(read_all) == [[1]] * len(KEYS)
+
+
+async def require_wait_for(hub_id: str, node: Node) -> None:
+    with pytest.raises(StoreError, match=f"waiting for node {hub_id}"):
+        await node.ref(Tally, 0).add(2)
+
+
+@simulated(limit=400)
+async def test_workers_that_restart_in_turn_while_the_hub_is_away_still_wait_for_it() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub = await lab(c)
+        hub_id = hub.id
+        await c.leave(hub)
+        for worker in (1, 2):
+            await c.leave(worker)
+            await c.start(worker)
+            await c.settled()
+        await c.node(2).run(partial(require_wait_for, hub_id))
+
+
+@pytest.mark.parametrize("split_brain", ["majority", "continue"])
+@simulated(limit=400)
+async def test_a_data_dir_remembers_the_hub_through_power_cuts_of_all_machines(split_brain: str) -> None:
+    async with cluster(0, store=None, hosts=[__name__], data_dir="/data", split_brain=split_brain) as c:
+        hub = await lab(c)
+        await c.node(1).run(partial(add_to_all, 1))
+        hub_id = hub.id
+        await c.power_off(hub)
+        for _ in range(3):
+            await asyncio.gather(c.power_off(1), c.power_off(2))
+            await asyncio.gather(c.start(1), c.start(2))
+            await c.settled()
+        await c.node(1).run(partial(require_wait_for, hub_id))
+        await c.start(hub)
+        assert await c.node(1).run(read_all) == [[1]] * len(KEYS)
+
+
+@pytest.mark.parametrize("workers", [1, 2])
+@simulated(limit=400)
+async def test_a_job_that_ends_while_all_nodes_leave_does_not_run_again(workers: int) -> None:
+    async def enqueue(node: Node) -> None:
+        for number in range(4):
+            await node.enqueue(work, number, 10)
+
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub = await lab(c, workers, hosts=[])
+        await hub.run(enqueue)
+        await asyncio.sleep(2)
+        await asyncio.gather(*map(c.leave, c.nodes))
+        assert len(runs) == 4
+        for node in c.nodes:
+            await c.start(node)
+        await asyncio.sleep(60)
+        assert sorted(number for number, _ in runs) == list(range(4))
+
+
+@simulated(limit=400)
+async def test_the_hub_does_not_wait_for_the_jobs_of_workers_that_stay() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub = await lab(c, hosts=[])
+        await hub.run(lambda node: node.enqueue(work, 0, 10))
+        await asyncio.sleep(2)
+        await c.leave(hub)
+        assert not runs
+        await asyncio.sleep(15)
+        await c.start(hub)
+        await asyncio.sleep(30)
+        assert len(runs) == 1
 
 
 @pytest.mark.parametrize("seconds", [3, 20, pytest.param(120, marks=pytest.mark.slow)])

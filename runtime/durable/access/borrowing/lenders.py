@@ -1,13 +1,18 @@
-"""`Lenders`: knows which member lends a node its store, and waits for one that is away."""
+"""`Lenders`: knows which member lends a node its store, and waits for one that is away.
+
+A node that starts during the lender's absence learns of it from the other members' records, or from those in its own
+data_dir. Without either, it cannot tell the cluster from one that has never had a store.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, StoreError
 
-from .....discovery.features import BORROWS_STORE, LENDS_STORE, SHARED, WITH_STORE, has_feature
+from .....discovery.features import AWAITS_LENDER, BORROWS_STORE, LENDS_STORE, SHARED, WITH_STORE, has_feature
 from .....discovery.host_name import host_of, with_host
 from .....discovery.member import Member
 
@@ -41,12 +46,14 @@ class Lenders:
 
     Attributes:
         current: The member to send requests to, or None while there is none.
-        last_name: Names the lender that was last seen. It is empty if this node has seen none.
+        last_name: Names the lender that was last seen. It is empty if this node knows of none.
+        announce: Tells the other members the name of the lender that this node waits for; set by the node.
     """
 
     def __init__(self, host: Host) -> None:
         self.current: Member | None = None
         self.last_name = ""
+        self.announce: Callable[[str], None] = lambda name: None
         self._host = host
         self._limited: set[str] = set()
         """Members that announce a store, but whose certificates have turned out to be limited."""
@@ -60,10 +67,24 @@ class Lenders:
         self.current = min(able, key=lambda one: (not one.has_secret, one.leaving, one.seniority), default=None)
         if self.current is not None:
             self.last_name = name_of(self.current)
-        # A node that joins during the lender's absence learns of it from those that have opened the store.
-        is_in_use = any(one.store and has_feature(one.features, BORROWS_STORE) for one in members)
-        is_known = self.current is not None and self.current.has_secret
-        self._has_had_one = self._has_had_one or is_known or is_in_use
+        if not (self._has_had_one and self.last_name):
+            self.learn_from(members)
+
+    def learn_from(self, members: Iterable[Member]) -> None:
+        """Note what members' records show of a lender. Only one with the secret is believed about who that is."""
+        for member in members:
+            if member.store and has_feature(member.features, BORROWS_STORE):
+                self._has_had_one = True
+            is_lender = has_feature(member.features, LENDS_STORE)
+            name = name_of(member) if is_lender else member.features.get(AWAITS_LENDER)
+            if name and member.has_secret:
+                self._has_had_one = True
+                self.last_name = self.last_name or name
+
+    def announce_absence(self) -> None:
+        """Pass on the name of the absent lender, so that it outlasts the restarts of those who have seen it."""
+        if self.last_name and not self._host.is_leaving:
+            self.announce(self.last_name)
 
     def confirm(self) -> None:
         """Note that a lender has answered, and that its connection has shown it not to be limited."""
@@ -84,7 +105,9 @@ class Lenders:
     def absence(self) -> str:
         """Says which machine this node waits for."""
         lender = self.last_name or "a former member"
-        return f"waiting for {lender}, which has the cluster's SQLite store: start it again, or restore its network"
+        what = f"waiting for {lender}, which has the cluster's SQLite store: start it again, or restore its network"
+        owner = self._member_with_store()
+        return what if owner is None else f"{what}. Also, {_does_not_lend(owner)}"
 
     def describe(self) -> dict[str, Any] | None:
         """Return what ``status`` shows of the lender, or None if the cluster has had none."""
@@ -116,14 +139,21 @@ class Lenders:
             raise StoreError(f"the borrowed store is closed: {error.args[0]}", certainty=NOT_SENT) from error
 
     def _never_had_one(self) -> ConfigError:
-        members = self._host.members
-        me = members.get(self._host.node_id)
+        me = self._host.members.get(self._host.node_id)
         node = f"node {self._host.node_id}" if me is None else name_of(me)
-        owner = next((one for one in members.values() if one.features.get(SHARED) == WITH_STORE), None)
+        owner = self._member_with_store()
         if owner is None:
             return no_store_error(node, f"no member has a store to lend. {STORE_ADVICE}")
-        return no_store_error(
-            node,
-            f"{name_of(owner)} does not lend its store: only a SQLite file is lent. Give this node the same "
-            "PostgreSQL or Redis, with Node(store=…) or RINGCAST_STORE. If that node runs ringcast 0.11, upgrade it",
-        )
+        return no_store_error(node, _does_not_lend(owner))
+
+    def _member_with_store(self) -> Member | None:
+        """Return a member that has a store, and does not lend it."""
+        with_store = (one for one in self._host.members.values() if one.features.get(SHARED) == WITH_STORE)
+        return next((one for one in with_store if not has_feature(one.features, LENDS_STORE)), None)
+
+
+def _does_not_lend(owner: Member) -> str:
+    return (
+        f"{name_of(owner)} does not lend its store: only a SQLite file is lent. Give this node the same "
+        "PostgreSQL or Redis, with Node(store=…) or RINGCAST_STORE. If that node runs ringcast 0.11, upgrade it"
+    )

@@ -116,6 +116,32 @@ async def test_a_store_that_is_not_lent_is_named_in_the_error() -> None:
                 await worker.ref(Shelf, "a").put("Emma")
 
 
+async def test_a_hub_that_returns_with_a_store_that_is_not_lent_is_named(tmp_path: Path) -> None:
+    config = NodeConfig(ask_timeout=0.1, store_timeout=0.1)
+    async with hub_and_worker(tmp_path, hosts=[], config=config) as (hub, worker):
+        await hub.leave()
+        async with joining(worker, store="memory:", hosts=[]) as successor:
+            await eventually(lambda: {member.id for member in worker.members} == {worker.id, successor.id})
+            with pytest.raises(StoreError, match=f"waiting for node {hub.id} .* node {successor.id} .* does not lend"):
+                await anext(worker.keys(Shelf))
+
+
+@pytest.mark.parametrize("first", ["hub", "worker", "worker without classes"])
+async def test_nodes_on_the_loopback_are_told_to_share_the_file(tmp_path: Path, first: str) -> None:
+    hub: dict[str, Any] = {"store": f"sqlite:///{tmp_path / 'lab.db'}", "hosts": []}
+    worker: dict[str, Any] = {"hosts": [] if first == "worker without classes" else [__name__]}
+    earlier, later = (hub, worker) if first == "hub" else (worker, hub)
+
+    async def use_store(one: Node) -> None:
+        async with joining(one, **later):
+            await one.wait_for_members(2, WAIT_LIMIT)
+            await anext(one.keys(Shelf))
+
+    async with Node(cluster=new_cluster(), discovery=[], **earlier) as one:
+        with pytest.raises((ConfigError, StoreError), match=r"loopback borrows no store.*RINGCAST_STORE=sqlite:"):
+            await use_store(one)
+
+
 async def test_a_limited_node_does_not_borrow(tmp_path: Path) -> None:
     store = f"sqlite:///{tmp_path / 'lab.db'}"
     async with (
