@@ -10,7 +10,8 @@ from functools import partial
 
 import pytest
 
-from ringcast import ConfigError, DurableActor, Node, NodeConfig, StoreError, handler, job
+from ringcast import ConfigError, DurableActor, Labels, Node, NodeConfig, StoreError, handler, job, own_node
+from ringcast.discovery.features import CODE
 from ringcast.runtime.stores import MemoryStore
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 from tests.borrowing import simulated_lending
@@ -44,6 +45,18 @@ async def work(number: int, seconds: float = 1) -> int:
     await asyncio.sleep(seconds)
     runs.append((number, current[0].here().name))
     return number
+
+
+class Shelf(DurableActor[int], name="borrowing.Shelf", placement=Labels(gpu="yes")):
+    async def add(self) -> int:
+        self.state += 1
+        return self.state
+
+
+@job(name="borrowing.shelve", tries=1, placement=Labels(gpu="yes"))
+async def shelve() -> int:
+    await asyncio.sleep(5)
+    return await own_node().ref(Shelf, 0).add()
 
 
 @pytest.fixture(autouse=True)
@@ -187,6 +200,27 @@ async def test_a_job_that_ends_while_all_nodes_leave_does_not_run_again(workers:
             await c.start(node)
         await asyncio.sleep(60)
         assert sorted(number for number, _ in runs) == list(range(4))
+
+
+@simulated(limit=400)
+async def test_a_job_with_one_try_outlasts_a_deployment_that_restarts_the_hub_slowly() -> None:
+    async def become_worker(node: Node) -> None:
+        node._membership.update(features={CODE: ""})
+
+    async def run_job(node: Node) -> int:
+        handle = await node.enqueue(shelve)
+        await asyncio.sleep(50)
+        return await handle.result()
+
+    async with cluster(0, store=None, hosts=[__name__], labels={"gpu": "yes"}) as c:
+        hub = await lab(c, labels={})
+        await hub.run(become_worker)
+        running = asyncio.ensure_future(c.node(1).run(run_job))
+        await asyncio.sleep(2)
+        await c.leave(hub)
+        await asyncio.sleep(40)
+        await c.start(hub)
+        assert await running == 1
 
 
 @simulated(limit=400)

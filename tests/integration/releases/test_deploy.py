@@ -42,6 +42,8 @@ class Model(Actor, name="app.Model"):
 
 @job(name="app.work")
 def work(number):
+    while not Path(os.environ["SITE"], "go").exists():
+        time.sleep(0.1)
     time.sleep(0.5)
     note("done", number, VERSION)
 """
@@ -110,9 +112,13 @@ def test_a_backlog_loses_and_repeats_no_job(site: Site, store: dict[str, str]) -
     site.ringcast("deploy", "app")
     site.environment |= store
     site.python("for number in range(120): await node.enqueue(app.work, number)")
-    until(lambda: site.lines("done"))
     site.edit(version="VERSION = 2")
-    assert "No findings" in site.ringcast("deploy", "app")
+    with ThreadPoolExecutor() as pool:
+        deploying = pool.submit(site.ringcast, "deploy", "app")
+        # On a busy machine, the backlog would otherwise be done before the first restart.
+        until(lambda: sum(one.log.count("restarts with another release") for one in workers) > 2 or deploying.done())
+        (site.folder / "go").touch()
+        assert "No findings" in deploying.result()
     until(lambda: len(site.lines("done")) >= 120)
     done = [line.split() for line in site.lines("done")]
     assert Counter(int(number) for number, _ in done) == Counter(range(120))
@@ -196,35 +202,36 @@ def test_calls_wait_for_the_only_host_of_their_class(site: Site) -> None:
     assert len(gpu.starts) == 3
 
 
-SERVED_MODEL = """
+BUSY_MODEL = """
 import asyncio
-from ringcast import own_node
 
-class Served(Actor, name="app.Served", placement=Labels(gpu="yes")):
-    async def infer(self, number):
-        await asyncio.sleep(0.15)
-        note("inferred", number, VERSION)
+class Busy(Actor, name="app.Busy", placement=Labels(gpu="yes")):
+    async def infer(self):
+        await asyncio.sleep(0.1)
+        note("inferred")
+        return VERSION
 
-@job(name="app.ingest", tries=1, concurrency=8)
-async def ingest(number):
-    await own_node().ref(Served, 0).infer(number)
-    note("done", number)
+async def keep_mailbox_full(node):
+    async def call_until_deployed():
+        calls = 1
+        while await using(node.ref(Busy, 0), timeout=90).infer() != 2:
+            calls += 1
+        return calls
+    return sum(await asyncio.gather(*(call_until_deployed() for _ in range(8))))
 """
 
 
-def test_jobs_with_one_try_outlast_the_restart_of_their_model(site: Site) -> None:
-    site.environment |= store_of(site)
+def test_calls_in_the_mailbox_of_the_only_host_are_answered_by_its_next_release(site: Site) -> None:
     site.worker("a")
     site.worker("b", "--label", "gpu=yes")
-    site.edit(app=APP + SERVED_MODEL)
+    site.edit(app=f"{APP}from ringcast import using{BUSY_MODEL}")
     site.ringcast("deploy", "app")
-    site.python("for number in range(300): await node.enqueue(app.ingest, number)")
-    site.edit(version="VERSION = 2")
-    site.ringcast("deploy", "app")
-    until(lambda: len(site.lines("done")) >= 300)
-    inferred = [line.split() for line in site.lines("inferred")]
-    assert Counter(int(number) for number, _ in inferred) == Counter(range(300))
-    assert {version for _, version in inferred} == {"1", "2"}
+    with ThreadPoolExecutor() as pool:
+        calling = pool.submit(site.python, "return await app.keep_mailbox_full(node)")
+        until(lambda: site.lines("inferred") or calling.done())
+        site.edit(version="VERSION = 2")
+        site.ringcast("deploy", "app")
+        assert calling.result() == len(site.lines("inferred"))
 
 
 def test_new_and_returning_machines_host_only_the_current_release(site: Site) -> None:
