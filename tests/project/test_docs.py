@@ -54,6 +54,8 @@ SILENT = {
 """The programs that only define something, by their page. The page shows no command for them, but they must run."""
 PAGE_CHECKS = Path(__file__).with_name("page_checks")
 """Has a folder for each page whose programs are run by tests that the page does not show."""
+FURTHER_PROGRAMS = sorted(Path(__file__).with_name("programs").glob("*.md"))
+"""Programs that the manual leaves out, in the form of a page. Their key in the tables above is `programs/NAME`."""
 
 
 @dataclass(frozen=True)
@@ -184,7 +186,10 @@ def hosted_database(example: str, folder: Path) -> Generator[dict[str, str], Non
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [str(page.relative_to(ROOT)) for page in PAGES[1:] if "```python" in page.read_text()])
+@pytest.mark.parametrize(
+    "page",
+    [str(page.relative_to(ROOT)) for page in [*PAGES[1:], *FURTHER_PROGRAMS] if "```python" in page.read_text()],
+)
 def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) -> None:
     """The README's program needs a shell: `integration/test_tutorial.py` runs it."""
     programs: dict[str, str] = {}
@@ -203,10 +208,11 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
                 for command, expected in steps(block):
                     commands.append(command)
                     reader.run(command, expected)
-        for name in SILENT.get(Path(page).stem, ()):
+        key = f"programs/{Path(page).stem}" if ROOT / page in FURTHER_PROGRAMS else Path(page).stem
+        for name in SILENT.get(key, ()):
             commands.append(f"python {name}")
             reader.run(commands[-1], "")
-        for check in sorted(PAGE_CHECKS.glob(f"{Path(page).stem}/*.py")):
+        for check in sorted(PAGE_CHECKS.glob(f"{key}/*.py")):
             programs[check.name] = check.read_text()
             (tmp_path / check.name).write_text(programs[check.name])
             commands.append(f"python -m pytest -q {check.name}")
@@ -219,7 +225,7 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     for name in programs:
         if "/" in name and name.removesuffix(".py").replace("/", ".") in all_text:
             imported.add(name)
-    imported.update(SERVED_ELSEWHERE.get(Path(page).stem, ()))
+    imported.update(SERVED_ELSEWHERE.get(key, ()))
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
