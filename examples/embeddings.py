@@ -10,7 +10,7 @@ serve for longer, run this on several ports of one machine, and then restart the
     curl 'localhost:8000/embed?text=tea'
 
 On several machines, also set ``RINGCAST_LISTEN=0.0.0.0:7400``, and give each the same ``RINGCAST_SECRET_FILE``.
-docs/guides/models.md explains the parts.
+docs/guides/devices.md explains the parts.
 """
 
 from __future__ import annotations

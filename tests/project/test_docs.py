@@ -38,9 +38,9 @@ MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 LIMIT = 60.0
 SERVED_ELSEWHERE = {
     "blocking-code": ["sensors.py"],
-    "django-tasks": ["shop/progress.py"],
+    "devices": ["tensors.py"],
+    "django": ["shop/progress.py"],
     "lan": ["catalog.py"],
-    "models": ["tensors.py"],
     "production": ["web.py"],
     "rooms": ["shop/asgi.py", "shop/urls.py"],
     "streams": ["kafka_log.py"],
@@ -49,7 +49,8 @@ SERVED_ELSEWHERE = {
 SILENT = {
     "agents": ["ag_ui_route.py", "support.py"],
     "gateway": ["litestar_carts.py"],
-    "jobs": ["invoices.py", "thumbnails.py"],
+    "jobs": ["tenants.py"],
+    "programs/jobs": ["invoices.py", "thumbnails.py"],
 }
 """The programs that only define something, by their page. The page shows no command for them, but they must run."""
 PAGE_CHECKS = Path(__file__).with_name("page_checks")

@@ -70,7 +70,7 @@ def test_a_browser_follows_the_lines_of_a_view_and_of_a_task(tmp_path: Path) -> 
     port = servers.free_port()
     with servers.postgresql_server() as database, session(tmp_path) as reader:
         reader.environment |= {"DATABASE_URL": database.address, "DJANGO_SETTINGS_MODULE": "shop.settings"}
-        for page in ("guides/django-tasks.md", "guides/rooms.md"):
+        for page in ("guides/django.md", "guides/rooms.md"):
             for block in blocks(DOCS / page):
                 if block.text.startswith("# shop/"):
                     reader.save(block)

@@ -61,7 +61,7 @@ ringcast.run(main())
 
 @needs("torch")
 def test_the_recipe_for_tensors() -> None:
-    [recipe] = re.findall(r"# tensors\.py\n(.*?)```", (ROOT / "docs/guides/models.md").read_text(), re.DOTALL)
+    [recipe] = re.findall(r"# tensors\.py\n(.*?)```", (ROOT / "docs/guides/devices.md").read_text(), re.DOTALL)
     assert output_of("-c", recipe + SEND_TENSORS).split() == ["True"] * 4
 
 
