@@ -44,6 +44,7 @@ SERVED_ELSEWHERE = {
     "production": ["web.py"],
     "rooms": ["shop/asgi.py", "shop/urls.py"],
     "streams": ["kafka_log.py"],
+    "tutorial": ["labels.py"],
 }
 """The programs that need a web server, PyTorch, a LAN or a broker, by their page. Tests in integration/ run them."""
 SILENT = {
