@@ -35,6 +35,8 @@ from .headlines import CHART, PAGE, README
 from .repetitions import merged
 
 OVERLOAD_PLOT = Path("docs/pictures/goodput.svg")
+FURTHER_RESULTS = Path("benchmarks/RESULTS.md")
+"""Has the tables that the manual leaves out."""
 TABLE_SECONDS = 720
 """A run of a table that takes longer has failed."""
 
@@ -142,6 +144,10 @@ def _measure(table: Table, is_quick: bool) -> str:
         return result.read_text(encoding="utf-8")
 
 
+def _page_with(name: str) -> Path:
+    return FURTHER_RESULTS if page.section((ROOT / FURTHER_RESULTS).read_text(encoding="utf-8"), name) else PAGE
+
+
 def _write(name: str, root: Path, is_quick: bool, machine_text: str) -> None:
     table = TABLES[name]
     for peer in table.peers:
@@ -152,15 +158,15 @@ def _write(name: str, root: Path, is_quick: bool, machine_text: str) -> None:
         (root / OVERLOAD_PLOT).write_text(text, encoding="utf-8")
         return
     print(text)
-    page.replace_section(root / PAGE, name, f"{text}\n\n{caption}")
+    page.replace_section(root / _page_with(name), name, f"{text}\n\n{caption}")
     page.replace_section(root / PAGE, "machine", machine_text)
     headlines.update(root)
 
 
 def _copy_missing_pages(root: Path) -> None:
-    for path in (PAGE, CHART):
+    for path in (PAGE, FURTHER_RESULTS, CHART):
         (root / path).parent.mkdir(parents=True, exist_ok=True)
-    for path in (README, PAGE):
+    for path in (README, PAGE, FURTHER_RESULTS):
         if not (root / path).exists():
             shutil.copy(ROOT / path, root / path)
 
@@ -192,7 +198,7 @@ def main(arguments: list[str]) -> int:
             has_failed = True
         outcomes.append(f"{name:12}{time.monotonic() - began:4.0f} s  {outcome}")
         print(outcomes[-1], flush=True)
-    print(f"\nResults in {root / PAGE}:", *outcomes, sep="\n")
+    print(f"\nResults in {root / PAGE} and {root / FURTHER_RESULTS}:", *outcomes, sep="\n")
     return int(has_failed)
 
 

@@ -4,7 +4,8 @@ A full collection visits every live actor and blocks the event loop meanwhile. C
 grown by a quarter, so a node that activates many actors is paused again and again. After a long one, the next is
 therefore postponed in proportion. Young generations and explicit calls of `gc.collect` are not affected.
 
-Thresholds that the application has set, before or after the start, are never changed.
+Thresholds that the application has set, before or after the start, are never changed. A very high third threshold
+makes full collections rarer still, but no shorter, and keeps the application's old reference cycles until the next one.
 """
 
 from __future__ import annotations

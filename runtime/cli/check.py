@@ -98,6 +98,9 @@ def check(
     It joins no cluster, writes nothing, and runs no step, hook, middleware, reminder or delivery. Imports, providers,
     constructors, migrations, conditions and the code between steps do run.
 
+    The store is first copied to a private file in $TMPDIR. Reading it needs SELECT on ringcast's tables in PostgreSQL,
+    or ~ringcast:* +@read +@connection in Redis. Findings contain keys and errors, so treat the output like a log.
+
     Exits with code 1 for a finding, with 0 for none, and with 2 if it could not check.
     """
     from ..check.report import CheckReport

@@ -43,6 +43,9 @@ def logs(options: QueryOptions, follow: bool, since: float | None, level: str | 
     It has the nodes' own events, the application's logging, and what jobs, tasks and isolated objects print. With
     --json, prints one object per line.
 
+    Times are those of this machine's clock: local in text, and UTC in JSON. A printed line belongs to the job that its
+    worker process runs at that moment. A line is broken after 65,536 characters.
+
     Says on stderr what is missing. Exits with code 1 if a member does not respond.
     """
     if run_id == "":

@@ -11,6 +11,7 @@ import pytest
 from benchmarks.calls.peers import ROOT
 from benchmarks.harness.page import section
 from benchmarks.report import streams
+from benchmarks.report.command import FURTHER_RESULTS
 from benchmarks.report.headlines import PAGE
 from tests import namespaces, servers
 
@@ -168,8 +169,9 @@ def test_the_page_keeps_a_table_that_fails_and_gets_the_next_one(tmp_path: Path)
     assert done.returncode == 1, done.stderr
     before, after = ((root / PAGE).read_text(encoding="utf-8") for root in (ROOT, tmp_path))
     assert section(after, "restate") == section(before, "restate")
-    assert section(after, "checkpoints").count("× |") == 1
-    assert "page checkpoints --quick`: ringcast " in section(after, "checkpoints")
+    written = section((tmp_path / FURTHER_RESULTS).read_text(encoding="utf-8"), "checkpoints")
+    assert written.count("× |") == 1
+    assert "page checkpoints --quick`: ringcast " in written
 
 
 def test_the_table_of_tasks_compares_each_row_with_both_alternatives(tmp_path: Path) -> None:
