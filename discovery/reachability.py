@@ -9,7 +9,7 @@ as behind NAT, the host dials and keeps the connection open. Three state machine
 * `agreement/broken_paths.py`: a voter removes one end of a path that stays broken.
 
 References:
-    docs/internals/agreement.md, "Broken paths".
+    discovery/README.md, "Broken paths".
 """
 
 from __future__ import annotations

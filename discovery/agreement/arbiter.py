@@ -25,7 +25,7 @@ Invariant: while the row says that the store decides, no other generation in whi
 
 References:
     Chandra, Griesemer, Redstone. "Paxos Made Live". 2007, section 5.2 (master leases).
-    docs/internals/agreement.md, "The cluster's row".
+    discovery/README.md, "The cluster's row".
 """
 
 from __future__ import annotations

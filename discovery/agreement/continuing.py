@@ -8,7 +8,7 @@ The rule applies only under a view whose members all have the setting, because a
 one that runs its actors.
 
 References:
-    docs/internals/agreement.md, "Continuing without a majority".
+    discovery/README.md, "Continuing without a majority".
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ A view is guarded if the store decides, and every quorum has a voter that keeps 
 
 References:
     Lamport, Malkhi, Zhou. "Vertical Paxos and Primary-Backup Replication". 2009 (a master that orders configurations).
-    docs/internals/agreement.md, "The cluster's row".
+    discovery/README.md, "The cluster's row".
 """
 
 from __future__ import annotations

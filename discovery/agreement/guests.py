@@ -11,7 +11,7 @@ while another cluster has the row. A process that has been a member has given it
 record gives none, because its vote may be needed before anybody can write the row.
 
 References:
-    docs/internals/agreement.md, "The cluster's row".
+    discovery/README.md, "The cluster's row".
 """
 
 from __future__ import annotations

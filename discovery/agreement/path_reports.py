@@ -4,7 +4,7 @@ Calls go directly to an actor's host, so one end of a path that stays broken mus
 chooses which. This module passes it the reports that count, and logs its choice.
 
 References:
-    docs/internals/agreement.md, "Broken paths".
+    discovery/README.md, "Broken paths".
 """
 
 from __future__ import annotations

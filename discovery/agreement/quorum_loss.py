@@ -5,7 +5,7 @@ evidence for this, because silent voters may be serving beyond a network partiti
 proven dead and has no record on disk to return with, or if its node has itself shown that it is out of the generation.
 
 References:
-    docs/internals/agreement.md, "Unusual situations".
+    discovery/README.md, "Unusual situations".
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ So the members have stopped before the row can be taken. Counting from the answe
 paused before it read the answer.
 
 References:
-    docs/internals/agreement.md, "The cluster's row".
+    discovery/README.md, "The cluster's row".
 """
 
 from __future__ import annotations

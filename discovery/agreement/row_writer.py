@@ -17,7 +17,7 @@ A node writes by one of these rules, and otherwise reads:
   decides. That member would keep serving under a stale row, so its generation must not be taken over.
 
 References:
-    docs/internals/agreement.md, "The cluster's row".
+    discovery/README.md, "The cluster's row".
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ The caller keeps its view and its votes meanwhile, so it goes on if the old host
 because they may only be cut off.
 
 References:
-    docs/internals/agreement.md, "Unusual situations".
+    discovery/README.md, "Unusual situations".
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ This module has the row's contents, its place in a store, and the feature by whi
 The rules are in `agreement/arbiter.py` and `agreement/row_writer.py`, and the stored form in `storage/row_json.py`.
 
 References:
-    docs/internals/agreement.md, "The cluster's row".
+    discovery/README.md, "The cluster's row".
 """
 
 from __future__ import annotations

@@ -4,5 +4,5 @@ Bytecode, frames, reference counts, the garbage collector and the private names 
 same from one Python to the next. Each use of them lies behind a function of this package, with a test of its own, so
 that supporting a new Python means reading this folder. The package knows nothing of actors or nodes.
 
-docs/internals/decisions.md lists every private name and every patch.
+README.md lists every private name and every patch.
 """

@@ -34,5 +34,5 @@ the parts of a cell or a host are handed their owner, and name its type.
 * `placement` knows which node owns an actor, and whether this node may run it now.
 * `wall_clock` notices when the machine's clock jumps.
 
-docs/internals/journey.md follows one message through them.
+runtime/README.md follows one message through them.
 """

@@ -23,5 +23,5 @@ Pickles name classes and functions by their modules, and nodes of different rele
 single modules from `api` downwards are in no folder. `packing`, `functions`, `arrays` and `kept` only keep such names
 for nodes of 0.11. Until 0.13.
 
-docs/internals/tasks.md follows one task through all layers.
+README.md follows one task through all layers.
 """

@@ -35,6 +35,11 @@ DOCS = ROOT / "docs"
 ENTRY_PAGE = ROOT / ".agents/skills/ringcast/SKILL.md"
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", ENTRY_PAGE, *sorted(DOCS.rglob("*.md"))]
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
+FOLDER_PAGES = sorted(
+    str(page.relative_to(ROOT))
+    for part in ("discovery", "runtime", "ringcast/interpreter")
+    for page in (ROOT / part).rglob("README.md")
+)
 LIMIT = 60.0
 SERVED_ELSEWHERE = {
     "blocking-code": ["sensors.py"],
@@ -352,7 +357,9 @@ def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -
 
 
 def test_decisions_name_their_alternatives() -> None:
-    sections = (DOCS / "internals/decisions.md").read_text().split("\n### ")[1:]
+    texts = [(ROOT / page).read_text().partition("## Design decisions")[2] for page in FOLDER_PAGES]
+    texts.append((DOCS / "internals/decisions.md").read_text())
+    sections = [section for text in texts for section in text.split("\n### ")[1:]]
     assert sections
     for section in sections:
         assert "\nRejected: " in section, section
@@ -434,7 +441,7 @@ def test_counts_that_the_security_page_names_exist() -> None:
     assert {name for name in named if name.removeprefix("membership_") not in words} == set()
 
 
-@pytest.mark.parametrize("page", MANUAL)
+@pytest.mark.parametrize("page", [*MANUAL, *(f"../{page}" for page in FOLDER_PAGES)])
 def test_files_and_methods_that_a_page_names_exist(page: str) -> None:
     """Pages name code as `runtime/routing/router.py` and `Router.ask`: both must be there."""
     text = (DOCS / page).read_text()

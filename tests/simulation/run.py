@@ -6,7 +6,7 @@
     python -m tests.simulation.run --first 0 --count 1000 --story moved
 
 Each seed adds a line to the log, and seeds that have passed are skipped. The exit code is 0 if all pass.
-docs/internals/simulation.md describes the scenarios.
+tests/simulation/README.md describes the scenarios.
 """
 
 from __future__ import annotations

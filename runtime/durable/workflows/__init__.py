@@ -27,5 +27,5 @@ Each layer imports only those below it, and a contract in .ci/layers.toml keeps 
 * `history` has the records, their stored format, and the archive of runs that have ended.
 * `actor_host` is all that the last three know of the actor.
 
-docs/internals/workflows.md follows one run through all of them.
+README.md follows one run through all of them.
 """

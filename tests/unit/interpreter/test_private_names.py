@@ -1,4 +1,4 @@
-"""The private names of Python and of libraries that ringcast uses; see docs/internals/decisions.md."""
+"""The private names of Python and of libraries that ringcast uses; see ringcast/interpreter/README.md."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ def test_every_state_ends_when_the_load_does(state: LoadState) -> None:
 
 
 def test_the_manual_shows_the_transitions() -> None:
-    page = (Path(__file__).parents[5] / "docs/internals/overload.md").read_text("utf-8")
+    page = (Path(__file__).parents[5] / "runtime/activation/overload/README.md").read_text("utf-8")
     assert [line.strip() for line in page.splitlines() if "-->" in line] == [
         f"{state.name} --> {following.name}: {event.name}"
         for state, transitions in TRANSITIONS.items()
