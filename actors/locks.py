@@ -62,6 +62,8 @@ class LockAccess(SharedAccess):
     ) -> AbstractAsyncContextManager[None, None]:
         """Return a rate limiter for the whole cluster: ``async with node.limiter("smtp", 100, 60.0)``.
 
+        It may allow a little less than its limit, and can pause for a few seconds when the members change.
+
         Args:
             name: The cluster-wide name. If callers specify different rates, the most recent applies.
             limit: The maximum number of acquisitions in any `period`.

@@ -164,9 +164,11 @@ class QueueAccess(SharedAccess):
         Args:
             name: The cluster-wide name.
             of: The type of the items.
-            options: ``durable=False`` selects a separate, in-memory queue. `tries` (default 5) and `backoff` apply to
-                items taken through this object, and `max_waiting` applies to its puts. ``expose=True`` lets clients put
-                items through this object, if their credentials allow it. For `schema` and `migrate`, see `Node.dict`.
+            options: ``durable=False`` selects a separate queue in the memory of one node, whose items are lost when
+                that fails or the queue moves, as it may at a join. `tries` (default 5) and `backoff` apply to items
+                taken through this object, and `max_waiting` applies to its puts. ``expose=True`` lets clients put items
+                through this object, if their credentials allow it. For `schema` and `migrate`, see `Node.dict`. An item
+                of a higher schema waits for a consumer with newer code.
 
         Raises:
             ValueError: If an option is invalid.
@@ -193,7 +195,8 @@ class QueueWriterAccess(SharedAccess):
             await client.queue("mails", Mail).put(Mail("ann@example.com"))
 
         The options of that node's queue apply. `put` raises `NotAllowed` if no node exposes the queue, or if the
-        credential lacks the pattern ``mails.put``. It waits for room in a full queue for at most `ask_timeout`.
+        credential lacks the pattern ``mails.put``. It waits for room in a full queue for at most `ask_timeout`. An
+        ``authorize`` hook sees the class ``ringcast:Queue``, with the queue's name as the key.
 
         Args:
             name: The cluster-wide name.

@@ -1,5 +1,9 @@
 """Runs joblib, and with it scikit-learn, on the cluster. Importing this module registers the backend "ringcast".
 
+``initializer``, ``initargs`` and ``maxtasksperchild`` work as for an executor, and other options of loky are ignored.
+An array of ``max_nbytes`` or more is sent to each node once per call, so do not modify it meanwhile. A `Parallel`
+inside a task stays in its worker, and uses threads.
+
 Example:
     ```python
     import ringcast.joblib

@@ -101,6 +101,9 @@ class Authorize(Protocol):
     """The signature of the ``Node(authorize=…)`` hook.
 
     The hook runs on the node's event loop for each message from outside the node. It must be fast and must not do I/O.
+
+    It also sees members' calls to the built-in owners of topics, locks and other shared objects, whose class names
+    begin with ``ringcast:``. It does not see the messages that members publish.
     """
 
     def __call__(self, caller: Identity, actor: ActorName, method: str, /) -> bool | str:

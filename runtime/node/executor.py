@@ -34,6 +34,8 @@ CHECK_SECONDS = 1.0
 class Executor(TaskExecutor):
     """A `concurrent.futures.Executor` that joins the cluster with a node of its own, and leaves at `shutdown`.
 
+    If it is cut off from its cluster for twice ``ask_timeout``, its tasks fail with `NodeStopped`, and it shuts down.
+
     Attributes:
         node: The node. It runs on another thread's event loop.
 

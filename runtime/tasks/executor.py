@@ -202,6 +202,9 @@ class TaskExecutor(concurrent.futures.Executor):
     ) -> Iterator[R]:
         """Return an iterator over ``fn(*items)``, in order. Items are read as they are needed.
 
+        `shutdown` runs the remaining items. But if an input without a length has had some of its results read, it reads
+        no further, and the iterator raises an error at that point.
+
         Args:
             fn: The function.
             iterables: One for each argument. Other than lists, tuples and ranges, they are read on the caller's thread.

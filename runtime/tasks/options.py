@@ -85,7 +85,8 @@ def task(fn: Any = None, /, *, expose: bool = False, **options: Any) -> Any:
 
     Args:
         fn: The function.
-        expose: Whether clients and limited nodes may submit it.
+        expose: Whether clients and limited nodes may submit it. An ``authorize`` hook sees its module in place of a
+            class, and the key ``"ringcast:task"``.
         options: Defaults for the options of `Node.tasks`.
 
     Example:

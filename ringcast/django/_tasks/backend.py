@@ -26,6 +26,10 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
 
     Name it in the setting ``TASKS``. ``OPTIONS`` maps the name of a queue to its ``concurrency``, ``tries``,
     ``backoff``, ``timeout``, ``keep`` and ``placement``, which are those of ``@job``.
+
+    A result's id has 32 hexadecimal digits without hyphens, so a route needs ``<str:…>`` for it. ``task_started`` and
+    ``task_finished`` are sent around each attempt, in its process, so a killed one sends no ``task_finished``. With a
+    subclass of this backend, some ``tasks.py`` must import a task, so that the worker learns of the queues.
     """
 
     supports_async_task = True

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import importlib
 import inspect
 import math
 import pickle
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -137,3 +138,27 @@ async def test_a_local_job_is_sent_to_the_nodes_that_have_workers() -> None:
             run = await c.enqueue(triple, number)
             assert await run.result(10) == 3 * number
             assert c.owner(c.ref(triple.actor_class, run.id)) is worker
+
+
+@simulated
+async def test_a_decorator_that_supplies_an_argument_runs_around_each_attempt() -> None:
+    sessions: list[int] = []
+
+    def with_session(function: Callable[[int, str], Awaitable[str]]) -> Callable[[str], Awaitable[str]]:
+        @functools.wraps(function)
+        async def wrapper(tenant: str) -> str:
+            sessions.append(len(sessions))
+            return await function(sessions[-1], tenant)
+
+        vars(wrapper)["__signature__"] = inspect.signature(wrapper, follow_wrapped=False)
+        return wrapper
+
+    @job(name="jobs.supplied", tries=2)
+    @with_session
+    async def export(session: int, tenant: str) -> str:
+        if session == 0:
+            raise OSError("the first session is broken")
+        return f"{tenant} in session {session}"
+
+    async with cluster(1) as c:
+        assert await (await c.enqueue(export, "acme")).result() == "acme in session 1"

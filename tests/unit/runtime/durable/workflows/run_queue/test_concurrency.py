@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 from typing import Any
+from unittest.mock import patch
 from uuid import UUID
 
 import pytest
@@ -24,6 +25,7 @@ from ringcast import (
     tell,
     using,
 )
+from ringcast.actors.actor import actor_type
 from ringcast.testing import Quality, cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
 from tests.simulation.jobs.operating import counts, deploy, retry, stored_entries
@@ -239,6 +241,18 @@ async def test_adding_the_option_leaves_started_runs_alone_and_removing_it_start
         assert events == ["+early", "+0"]
         deploy(Export, "build")
         await c.until(lambda: len(events) == 141 and not stored_entries(c), 60, "all runs")
+
+
+@simulated
+async def test_after_a_renaming_both_queues_have_the_full_limit_until_the_old_one_is_empty() -> None:
+    async with cluster(1) as c:
+        old = [await start(c.ref(Export, key).grouped, "a") for key in range(2)]
+        with patch.dict(actor_type(Export).messages) as messages:
+            messages["grouped"] = messages.pop("grouped")  # Of a handler's names, the first one is that of its queue.
+            new = [await start(c.ref(Export, key).former_name, "a") for key in range(2, 4)]
+            await asyncio.sleep(1)
+            assert [await run.status() == "queued" for run in old + new] == [False, True, False, True]
+            await c.until(lambda: len(events) == 4 and not stored_entries(c), 60, "all runs")
 
 
 @simulated
