@@ -89,7 +89,9 @@ class DurableActor(Actor, Generic[S]):
         """Convert stored state whose schema version is lower than the class's `schema`.
 
         Args:
-            old: The stored state. A record (such as a dataclass or model) is passed as a dict of its fields.
+            old: The stored state. A record (such as a dataclass or model) is passed as a dict of its fields. For a
+                subclass or in a union, ``old.class_name`` names its class, and a member of a union that still loads is
+                an instance. An enum member that no longer loads is its name, and such a named tuple is a tuple.
             schema: The version with which the state was stored.
 
         Returns:

@@ -26,6 +26,9 @@ def provided(key: TypeForm[T], /) -> T:
     The attribute is already available in ``__init__``. All actors on a node share the value that the node's provider
     created; see ``Node(provide=…)``. A node hosts the class only if it provides all of the class's dependencies.
 
+    If a provider fails to open, the node does not start. If a task group inside one fails, the node leaves the cluster.
+    A provider that takes longer than ``drain_timeout`` to close is cancelled.
+
     Args:
         key: A class, a protocol or a `NewType`. The node must have a provider for exactly this type.
 

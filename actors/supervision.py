@@ -78,7 +78,7 @@ class Strategy:
     Attributes:
         max_restarts: Number of restarts allowed in `within` seconds. One more fails the supervisor itself.
         within: Length of the window for `max_restarts`, in seconds.
-        backoff: The delay before each restart.
+        backoff: The delay before each restart. It starts over once the child has run for `within` seconds.
     """
 
     max_restarts: int = 5

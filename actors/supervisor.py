@@ -74,6 +74,9 @@ class Supervisor(Actor, ABC):
     Children start one after another, in order, and stop in reverse order. The class keyword ``supervision`` decides
     which children restart after a failure, how often, and after what delay. Start a supervisor once per cluster with
     `Node.supervise`, or as the child of another supervisor.
+
+    A child that cannot start delays the later ones, except under `OneForOne`. A `TRANSIENT` child that has ended is not
+    restarted with its siblings, unlike in OTP. Like a `TEMPORARY` one, it runs again when the supervisor restarts.
     """
 
     def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:

@@ -265,7 +265,7 @@ class Story:
     def _may_miss_end_of(self, path: str, *, is_rough: bool) -> bool:
         """Return whether the watcher has just moved, and found another actor of the same class at this path.
 
-        The watch can then attach to the successor; see "Watches" in docs/reference/supervision-rules.md.
+        The watch can then attach to the successor; see docs/guides/supervision.md#rules.
         """
         live = self._stage.live_when_watcher_started
         watched = self._seen[path]

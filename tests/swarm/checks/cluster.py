@@ -21,7 +21,7 @@ LEAVE = 25.0
 DRAIN_TIMEOUT = NodeConfig().drain_timeout
 BUSY_PEERS = 10.0
 WITHOUT_MAJORITY = 12.0
-"""The seconds that each of these may add to a leave, according to docs/reference/semantics.md."""
+"""The seconds that each of these may add to a leave."""
 
 SEARCHES_PER_ERASURE = 2
 

@@ -8,7 +8,19 @@ from typing import Any, cast
 
 import pytest
 
-from ringcast import Actor, ActorStopped, CallError, CallTimeout, DurableActor, Every, Node, handler, submit, tell
+from ringcast import (
+    Actor,
+    ActorStopped,
+    CallError,
+    CallTimeout,
+    DurableActor,
+    Every,
+    Node,
+    handler,
+    submit,
+    tell,
+    using,
+)
 from ringcast.testing import cluster, simulated
 
 notes: list[Any] = []
@@ -323,3 +335,20 @@ async def test_a_stream_starts_before_a_later_write_and_is_no_link_of_a_cycle(no
     await asyncio.sleep(0.3)
     await room.say("later")
     assert await reading == [[], ["later", "from the feed"]]
+
+
+class Tally(DurableActor[int]):
+    @handler(background=True)
+    async def add(self) -> int:
+        async with self.context.turn():
+            self.state += 1
+            return self.state
+
+
+@everywhere
+async def test_the_key_of_a_background_call_is_remembered_until_the_activation_ends(node: Node) -> None:
+    tally = node.ref(Tally, "visits")
+    keyed = using(tally, idempotency_key="first")
+    assert [await keyed.add(), await keyed.add()] == [1, 1]
+    await node.stop(tally)
+    assert await keyed.add() == 2
