@@ -198,7 +198,7 @@ class IndexAccess(ABC):
         Args:
             index: A class attribute declared with `index`.
             equal: The value to match. A shorter tuple matches as a prefix.
-            start: The lowest value, inclusive.
+            start: The lowest value, inclusive. None sorts first, so a range without `start` includes it.
             stop: The highest value, exclusive.
             reverse: Whether to sort in descending order.
             after: The `Found.cursor` of the last result of the previous page.

@@ -103,7 +103,7 @@ class Every:
     Attributes:
         seconds: The period. The constructor also takes a `timedelta`.
         misfire: How to catch up on missed ticks: ``"once"`` fires one tick for all of them, ``"skip"`` fires none, and
-            ``"all"`` fires each.
+            ``"all"`` fires each. A tick is missed if it is late by 5 s or half the period, whichever is shorter.
     """
 
     seconds: float
@@ -132,7 +132,8 @@ class Cron:
 
     Attributes:
         pattern: ``minute hour day month weekday``, or ``@hourly``, ``@daily``, ``@weekly``, ``@monthly``, ``@yearly``.
-            With a sixth, leading field for seconds, the pattern simply matches the local clock.
+            Fields take lists, ranges, steps, names, ``L`` (last) and ``mon#2`` (second Monday). If the minute or hour
+            starts with ``*``, or there is a sixth, leading field for seconds, it simply matches the local clock.
         tz: An IANA time zone, by name or as a `ZoneInfo`.
         misfire: See `Every`. Timers ignore it.
     """

@@ -149,6 +149,9 @@ def _check_answer(token: str, payload: object) -> None:
 async def resolve_external_event(node: Refs, token: str, payload: object) -> None:
     """Answer a run that waits with `token`, for example with the `DeferredToolResults` of an approval.
 
+    pydantic-ai's capability ``HandleDeferredToolCalls`` hands out such tokens, as an alternative to ``approvals=``.
+    Anyone who has a token can answer, so treat it as a secret. It accepts one answer, for all of its calls.
+
     Args:
         node: A node, or an actor's context.
         token: The resume token that the agent has handed out.

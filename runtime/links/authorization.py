@@ -57,7 +57,10 @@ class ActorName:
 
     @property
     def run_verb(self) -> RunVerb | None:
-        """The name of the operation, for `start` and `RunHandle` methods. The hook's method is the run's handler."""
+        """The name of the operation, for `start` and `RunHandle` methods. The hook's method is the run's handler.
+
+        It is None for a plain call, and ``"result"`` for `RunHandle.outcome`.
+        """
         return None
 
     def __str__(self) -> str:

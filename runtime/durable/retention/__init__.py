@@ -22,5 +22,5 @@ version or the value that it has read, and the store removes nothing that has ch
 * `stored_actor` has what expiry, erasure and ``ringcast state`` share: access to a row without an activation.
 * `collector` removes leftovers. They wait in `candidates`, and `stored_receipts` reads them for a walk.
 
-docs/reference/deletion-rules.md has the promises to users.
+docs/guides/deleting.md has the promises to users.
 """

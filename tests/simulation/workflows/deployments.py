@@ -6,7 +6,7 @@ change ahead of it or by one behind `patched`, and a blocked run goes on when th
     python -m tests.simulation.workflows.deployments --first 0 --count 100
 
 With `--default` the workflows are not strict, and deployments only add steps. That mode promises less, and a few seeds
-fail; docs/reference/workflow-rules.md lists the kinds.
+fail; runtime/durable/workflows/replay/deviations.py lists the kinds.
 """
 
 from __future__ import annotations

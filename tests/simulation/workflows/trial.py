@@ -191,7 +191,7 @@ class Trial:
                     yield "step-cut-short", step
 
     def _ambiguous_steps(self, passes: list[Trace]) -> set[str]:
-        """Return the steps that may lose their place in the order, by "The default mode" in workflow-rules.md.
+        """Return the steps that may lose their place in the order, by the list in `replay.deviations`.
 
         A deployment has added a step in front of them, and they were the run's latest or were cancelled. That looks
         like a replacement. They count only if a node has warned that it skips them.

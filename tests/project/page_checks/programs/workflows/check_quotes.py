@@ -1,4 +1,4 @@
-"""Tests programs of docs/guides/workflows.md. test_docs.py runs this in the folder that has them."""
+"""Tests programs of programs/workflows.md. test_docs.py runs this in the folder that has them."""
 
 from quotes import Purchase
 
