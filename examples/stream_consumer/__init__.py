@@ -10,4 +10,11 @@ It prints ``pump: [1, 2, 3]``. Start it several times, and kill any of the proce
 take over, as long as they are a majority. The states are in ``meters.db``, in the current folder.
 
 The actors are in meters.py. kafka_log.py can replace redis_log.py. docs/guides/streams.md explains all three.
+
+To keep slow or failing keys from delaying others, replace `_deliver` with a ``context.send`` for each event, inside the
+turn that saves the offset. Remove the meters' comparison of offsets, which would drop a retried dead letter. A replay
+then counts again.
+
+For time windows, a reminder alone splits a window when the reader lags. Save the event time with the reader's offset,
+and close only the windows that end before it.
 """
