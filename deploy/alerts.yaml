@@ -1,4 +1,4 @@
-# Prometheus alerting rules for ringcast. Add this file to `rule_files`; docs/operations/metrics.md describes the metrics.
+# Prometheus alerting rules for ringcast. Add this file to `rule_files`; docs/operations/observe.md describes the metrics.
 # `keep_firing_for` needs Prometheus 2.42.
 groups:
   - name: ringcast

@@ -1,5 +1,5 @@
 # Three nodes that host the actors of the module `shop`, and a gateway that serves them over HTTP.
-# Create shop.secret and .env first: see docs/operations/deploy.md.
+# Create shop.secret and .env first: see README.md.
 name: shop
 
 services:

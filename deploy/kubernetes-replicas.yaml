@@ -1,5 +1,5 @@
-# Replicas that host the actors of the module `shop`, and share only a database: see docs/operations/containers.md.
-# Create the Secret first: see docs/operations/deploy.md. Use this file instead of kubernetes.yaml.
+# Replicas that host the actors of the module `shop`, and share only a database: see docs/operations/production.md.
+# Create the Secret first: see README.md. Use this file instead of kubernetes.yaml.
 apiVersion: apps/v1
 kind: Deployment
 metadata:

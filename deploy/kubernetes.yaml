@@ -1,4 +1,4 @@
-# Three nodes that host the actors of the module `shop`. Create the Secret first: see docs/operations/deploy.md.
+# Three nodes that host the actors of the module `shop`. Create the Secret first: see README.md.
 apiVersion: v1
 kind: Service
 metadata:

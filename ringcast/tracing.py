@@ -1,4 +1,4 @@
-"""Connects logs to traces. ``NodeConfig(tracing=True)`` turns the spans on; see docs/operations/tracing.md."""
+"""Connects logs to traces. ``NodeConfig(tracing=True)`` turns the spans on; see docs/operations/observe.md."""
 
 from .runtime.logs.trace_ids import add_trace
 

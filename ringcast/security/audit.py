@@ -2,6 +2,51 @@
 
 Each event is one line of JSON. It is appended to the file in ``RINGCAST_AUDIT_LOG`` (``-`` for stderr), and passed to
 the handlers of the standard library's logger ``ringcast.audit``. With neither, nothing is recorded.
+
+These are the events, with their fields and who writes them. *operator* stands for `node`, `who`, `address` and `by`.
+
+* `node admitted`, `node left`, `node lost`: `node`, `who`, `address`. Written by every member.
+* `client admitted`: `node`, `who`, `address`. Written by the node that was contacted.
+* `node refused`, `client refused`, `command refused`: `node`, `address`, `reason`, and `who` if known. Written by the
+  node that was contacted.
+* `call refused`: `node`, `who`, `reason`. Written by the node that applied the rule.
+* `action begun`, `action failed`: `action`, those fields of its own event that are known beforehand, and the `reason`
+  of a failure. Written by whoever carries out the action.
+* `states found`, `states exported`: *operator*, `actor_class`, `index`, `count`. Written by a host of the class, for
+  each page.
+* `run shown`, when a command asks for a run's values: *operator*, `row`, `run`. Written by a host of its class.
+* `logs shown`: *operator*. Written by each node, once for each command.
+* `state shown`, `state deleted`, `actor erased`: *operator*, `actor`. Written by the actor's owner.
+* `approval granted`, `approval denied`: `node`, `who`, `by`, `actor`, `ids`, `step`; `address` for a command. Written
+  by the actor's owner.
+* `runs changed`: *operator*, `actor_class`, `change`, `count`. Written by each node that has changed a batch of
+  selected runs.
+* `queue paused`, `queue resumed`: *operator*, `job_queue`. Written by the job queue's owner.
+* `job started`: *operator*, `actor_class`, `ids`. Written by a host of the job.
+* `run cancelled`, `run retried`, `run dropped`: *operator*, `actor`, `ids`, `step`. Written by the actor's owner.
+* `messages shown`, `messages retried`, `messages dropped`: *operator*, `ids`. Written by each node.
+* `failed items shown`, `items retried`, `items dropped`, `queue cleared`: *operator*, `queue`, `count`. Written by the
+  node that was contacted.
+* `actor restarted`, `actor stopped`: *operator*, `actor`, `force`. Written by the actor's node, if it has one.
+* `checkpoint shown`, `checkpoint deleted`, `checkpoints backed up` (for each page), `checkpoints restored`: *operator*,
+  and `actor` or `count`. Written by a node that hosts actors.
+* `node drained`, `node dissolved`: *operator*. Written by that node.
+* `release deployed`: *operator*, `release`. Written by each worker, before it restarts.
+* `release taken`: `node`, `release`. Written by a worker that catches up by itself.
+* `store read`: `node`, `who`, `address`. Written by the node whose SQLite file another machine checks for a deployment.
+* `keys changed`: `node`, `signs`, `accepts`. Written by each node that loads a rotated secret.
+* `secret rotated`: `by`, `file`, `step`, `key` (its id). Written by the command.
+* `credential issued`: `by`, `who`, `allow`, `until`, `key`. Written by the command.
+
+An operator's action is recorded before it is carried out. `ringcast state`, `queue`, `restart` and `secret` write
+`action begun`, and then the action's own event or `action failed`. An action without its own event may still have taken
+effect, wholly or in part. For a queue, `action begun` goes to the node's stderr and to the handlers, so that the file
+has one line for each action. `node drained` and `node dissolved` are themselves written first. `ringcast store`
+contacts no node, and is not recorded.
+
+`who` comes from a certificate. `by` is the `user@host` that the command reports, and is not verified. A process records
+100 refusals of each kind per minute; the next one that it records counts the rest as `skipped`. Events are written on
+the event loop, so use a local file or a `QueueHandler`.
 """
 
 from __future__ import annotations

@@ -54,6 +54,10 @@ def plan(
 
     Samples the current load without changing the cluster, and lists what the prediction excludes, such as tasks. Exits
     with code 1 if a member does not report, or if there were too few messages for a prediction.
+
+    It assumes a whole core for each node, the same mix of messages, and an even load over each class's keys. --rate is
+    linear, and unreliable beyond four times the observed rate. A new node's share depends on its random id, so --add
+    gives the mean and the range for 20 ids.
     """
     inquiry = options.inquiry()
     removed = {run(inquiry.member(wanted))["id"] for wanted in remove}

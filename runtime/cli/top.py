@@ -32,6 +32,10 @@ QUIT_KEYS = (b"\x1b", b"\x04", b"")
 def top(options: QueryOptions, every: float, once: bool) -> None:
     """Watch the load on nodes, actor classes and queues.
 
+    "busy" is the CPU time of the event loop's thread, and "stall" its longest block in the last minute. "loop time" is
+    a class's share of all handlers' time on the loops, and "handler" a mean duration without the save. "wait" adds up
+    the mean durations of the waiting messages.
+
     Keys: n nodes, c classes, q queues, t tasks and topics, s sort by the next column, Esc exit.
 
     If the output is not a terminal, prints the tables once, and exits with code 1 if a member does not respond. With

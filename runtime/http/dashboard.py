@@ -1,4 +1,13 @@
-"""The dashboard's routes: the page, and the JSON documents that it shows."""
+"""The dashboard's routes: the page, and the JSON documents that it shows.
+
+Programs may use these routes. If the cluster does not answer, the status is 503, or the event is named `unavailable`.
+
+* `GET api/overview`: The document of `ringcast top --json`. Rates need two requests. `blocked` is present during a
+  stall.
+* `GET api/actor?name=Cart+c-7`: The document of `ringcast why --json`. 400 for a malformed name, 404 for an unknown
+  class.
+* `GET api/events`: An overview every 2 seconds, as server-sent events. A mounted app ends the stream after 10 seconds.
+"""
 
 from __future__ import annotations
 

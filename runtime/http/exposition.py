@@ -1,4 +1,14 @@
-"""The catalogue of metrics, and a prometheus-client collector for the series of several nodes."""
+"""The catalogue of metrics, and a prometheus-client collector for the series of several nodes.
+
+No label contains a key, an address or an error message. Queues and task functions are named, up to 50 of each; topics
+and locks are aggregated. The 50 classes with the most messages have their own `actor_class`; the rest are `other`, and
+classes sent by value are `by value`. There are at most 200 pairs of class and method. Ended jobs are counted for a
+node's 50 busiest job queues, and the rest as `other`.
+
+Values can be a second old, and while the loop is blocked a scrape repeats the last ones. Durations other than those of
+jobs are measured only for 65 s after a scrape, and those of busy handlers are sampled. A worker that takes over 0.5 s
+is omitted, and counted in `scrape_missing`.
+"""
 
 from __future__ import annotations
 

@@ -6,6 +6,10 @@ data and sends nothing. If the node then logs an error, `adding_details` puts th
 record becomes. There is thus one event, and the node's filters and ``before_send`` apply to it.
 
 Sentry's SDK is used only if the application has imported it. Nothing here raises because of it.
+
+If structlog is routed through `logging`, Sentry 2 gets the processed event. Sentry 3 gets an event only if the
+processors leave the text of the error and its causes whole, and then only the unchanged fields. Local variables follow
+Sentry's own settings.
 """
 
 from __future__ import annotations

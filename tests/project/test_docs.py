@@ -37,7 +37,7 @@ PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", ENTRY_PAGE, *sorted(DOCS.rglo
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 FOLDER_PAGES = sorted(
     str(page.relative_to(ROOT))
-    for part in ("discovery", "runtime", "ringcast/interpreter")
+    for part in ("discovery", "runtime", "ringcast/interpreter", "ringcast/security")
     for page in (ROOT / part).rglob("README.md")
 )
 LIMIT = 60.0
@@ -432,7 +432,7 @@ async def _nodes_and_a_client_meet(tls: Certificates, credential: Path) -> None:
 
 
 def test_counts_that_the_security_page_names_exist() -> None:
-    table = (DOCS / "operations/security.md").read_text().partition("| Counter | Counts |")[2].partition("## ")[0]
+    table = (ROOT / "ringcast/security/README.md").read_text().partition("| Counter | Counts |")[2].partition("## ")[0]
     named = set(re.findall(r"`(\w+)`", table))
     assert named
     code = "".join(file.read_text() for part in ("runtime", "discovery") for file in (ROOT / part).rglob("*.py"))

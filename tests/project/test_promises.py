@@ -1,7 +1,7 @@
 """The security page, the table of guarantees and the README's limits name the tests that check their promises.
 
-In `tests/project/promises/`, `security.txt` lists the headings of docs/operations/security.md. `guarantees.txt` lists
-the first words of each row of docs/reference/guarantees.md, and `readme_limits.txt` those of each limit in the README.
+In `tests/project/promises/`, `security.txt` lists the headings of the two `PAGES`. `guarantees.txt` lists the first
+words of each row of docs/reference/guarantees.md, and `readme_limits.txt` those of each limit in the README.
 Indented below each are its tests, as pytest ids without `tests/`.
 """
 
@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).resolve().parents[1]
-PAGE = TESTS.parent / "docs/operations/security.md"
+PAGES = (TESTS.parent / "docs/operations/security.md", TESTS.parent / "ringcast/security/README.md")
 
 
 def listed_sections(list_name: str) -> dict[str, list[str]]:
@@ -43,7 +43,7 @@ def names_in(file: str) -> frozenset[str]:
 
 def test_each_section_of_the_security_page_names_its_tests() -> None:
     # A heading that is directly followed by another one has no text of its own.
-    headings = re.findall(r"^#+ (.*)\n\n(?!#)", PAGE.read_text(), re.MULTILINE)
+    headings = re.findall(r"^#+ (.*)\n\n(?!#)", "".join(page.read_text() for page in PAGES), re.MULTILINE)
     assert [heading for heading, tests in listed_sections("security").items() if tests] == headings
 
 

@@ -1,4 +1,4 @@
-"""Replicas and a database: what docs/operations/containers.md promises with ``split_brain="store"``.
+"""Replicas and a database: what docs/operations/production.md promises with ``split_brain="store"``.
 
 Each case has a service of its own, whose replicas all call all keys throughout, also while they are cut off.
 """
@@ -271,4 +271,4 @@ async def replicas(seconds: int) -> AsyncGenerator[Figure, None]:
     except NoServer as error:
         reason = str(error)
     if reason is not None:
-        yield Figure("replicas and a database", reason, "docs/operations/containers.md")
+        yield Figure("replicas and a database", reason, "docs/operations/production.md")

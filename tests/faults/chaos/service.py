@@ -217,7 +217,7 @@ class Service:
         self._secret = Secret((new_key(time.time()),)).render()
 
     async def start(self, count: int = 1, changes: Mapping[str, str] = {}, *, workers: int = 1) -> list[Replica]:
-        """Start replicas with the four variables of docs/operations/containers.md, and return their workers at once."""
+        """Start replicas with the four variables of docs/operations/production.md, and return their workers at once."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGCAST_")} | {
             "RINGCAST_STORE": self.database.address,
             "RINGCAST_SECRET": self._secret,

@@ -1,4 +1,4 @@
-"""Replicas under a CPU limit: what docs/operations/cpu-limits.md promises.
+"""Replicas under a CPU limit: what docs/operations/production.md promises.
 
 The replicas are those of `service`. The database, and this process as their load balancer, have no limit.
 """
@@ -61,7 +61,7 @@ async def _where_possible(what: str, run: Callable[[], Awaitable[list[Figure]]])
             reason = str(error)
         except TimeoutError as error:  # the further cases still run
             return [Figure(what, f"not finished: {error}"[:500], "finishes", False)]
-    return [Figure(what, reason, "docs/operations/cpu-limits.md")]
+    return [Figure(what, reason, "docs/operations/production.md")]
 
 
 # ---- a third replica beside two that are overloaded -------------------------------------------------

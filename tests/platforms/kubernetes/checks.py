@@ -29,7 +29,7 @@ STATUS = "ringcast status --node 127.0.0.1:7400"
 
 
 def block_of_deploy_page(text: str) -> str:
-    [found] = [block.text for block in blocks(DOCS / "operations/deploy.md") if text in block.text]
+    [found] = [block.text for block in blocks(DOCS.parent / "deploy/README.md") if text in block.text]
     return found
 
 
@@ -124,7 +124,7 @@ def test_the_production_guides_image_serves_as_replicas(database: str) -> None:
         connection.execute("CREATE TABLE orders (id integer PRIMARY KEY, customer text)")
         connection.execute("CREATE TABLE entries (id serial PRIMARY KEY, order_id integer, cents integer)")
     create_secret(database)
-    # The steps of containers.md.
+    # The steps of deploy/README.md.
     deployment, *others = replicas_manifest("DATABASE_URL")
     container_of(deployment)["image"] = "service:1"
     del container_of(deployment)["args"]

@@ -6,7 +6,7 @@ The promises, whenever the application spawns its actors again:
 * An unnamed child ends if its parent is lost, unless that parent is temporary. Otherwise it keeps running.
 
 If the hosts vanish while the view is changing, a takeover may found a new generation, which unloads all actors
-(docs/operations/containers.md). All earlier activations must then end, and the permanent shops must start again.
+(docs/operations/production.md). All earlier activations must then end, and the permanent shops must start again.
 """
 
 from __future__ import annotations
