@@ -14,7 +14,7 @@ INTRODUCTION = """\
 > ringcast runs actors, background jobs and workflows inside your own Python processes, and keeps them running when a
 > machine fails. It needs no broker.
 
-Each guide shows how to use one feature, and the page of rules that follows it has the edge cases.
+Each guide shows how to use one feature, and ends with its rules.
 """
 
 
