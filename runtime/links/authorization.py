@@ -57,7 +57,10 @@ class ActorName:
 
     @property
     def run_verb(self) -> RunVerb | None:
-        """The name of the operation, for `start` and `RunHandle` methods. The hook's method is the run's handler."""
+        """The name of the operation, for `start` and `RunHandle` methods. The hook's method is the run's handler.
+
+        It is None for a plain call, and ``"result"`` for `RunHandle.outcome`.
+        """
         return None
 
     def __str__(self) -> str:
@@ -101,6 +104,9 @@ class Authorize(Protocol):
     """The signature of the ``Node(authorize=…)`` hook.
 
     The hook runs on the node's event loop for each message from outside the node. It must be fast and must not do I/O.
+
+    It also sees members' calls to the built-in owners of topics, locks and other shared objects, whose class names
+    begin with ``ringcast:``. It does not see the messages that members publish.
     """
 
     def __call__(self, caller: Identity, actor: ActorName, method: str, /) -> bool | str:

@@ -35,25 +35,34 @@ DOCS = ROOT / "docs"
 ENTRY_PAGE = ROOT / ".agents/skills/ringcast/SKILL.md"
 PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", ENTRY_PAGE, *sorted(DOCS.rglob("*.md"))]
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
+FOLDER_PAGES = sorted(
+    str(page.relative_to(ROOT))
+    for part in ("discovery", "runtime", "ringcast/interpreter", "ringcast/security")
+    for page in (ROOT / part).rglob("README.md")
+)
 LIMIT = 60.0
 SERVED_ELSEWHERE = {
     "blocking-code": ["sensors.py"],
-    "django-tasks": ["shop/progress.py"],
+    "devices": ["tensors.py"],
+    "django": ["shop/progress.py"],
     "lan": ["catalog.py"],
-    "models": ["tensors.py"],
     "production": ["web.py"],
     "rooms": ["shop/asgi.py", "shop/urls.py"],
     "streams": ["kafka_log.py"],
+    "tutorial": ["labels.py"],
 }
 """The programs that need a web server, PyTorch, a LAN or a broker, by their page. Tests in integration/ run them."""
 SILENT = {
     "agents": ["ag_ui_route.py", "support.py"],
     "gateway": ["litestar_carts.py"],
-    "jobs": ["invoices.py", "thumbnails.py"],
+    "jobs": ["tenants.py"],
+    "programs/jobs": ["invoices.py", "thumbnails.py"],
 }
 """The programs that only define something, by their page. The page shows no command for them, but they must run."""
 PAGE_CHECKS = Path(__file__).with_name("page_checks")
 """Has a folder for each page whose programs are run by tests that the page does not show."""
+FURTHER_PROGRAMS = sorted(Path(__file__).with_name("programs").glob("*.md"))
+"""Programs that the manual leaves out, in the form of a page. Their key in the tables above is `programs/NAME`."""
 
 
 @dataclass(frozen=True)
@@ -184,7 +193,10 @@ def hosted_database(example: str, folder: Path) -> Generator[dict[str, str]]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("page", [str(page.relative_to(ROOT)) for page in PAGES[1:] if "```python" in page.read_text()])
+@pytest.mark.parametrize(
+    "page",
+    [str(page.relative_to(ROOT)) for page in [*PAGES[1:], *FURTHER_PROGRAMS] if "```python" in page.read_text()],
+)
 def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) -> None:
     """The README's program needs a shell: `integration/test_tutorial.py` runs it."""
     programs: dict[str, str] = {}
@@ -203,10 +215,11 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
                 for command, expected in steps(block):
                     commands.append(command)
                     reader.run(command, expected)
-        for name in SILENT.get(Path(page).stem, ()):
+        key = f"programs/{Path(page).stem}" if ROOT / page in FURTHER_PROGRAMS else Path(page).stem
+        for name in SILENT.get(key, ()):
             commands.append(f"python {name}")
             reader.run(commands[-1], "")
-        for check in sorted(PAGE_CHECKS.glob(f"{Path(page).stem}/*.py")):
+        for check in sorted(PAGE_CHECKS.glob(f"{key}/*.py")):
             programs[check.name] = check.read_text()
             (tmp_path / check.name).write_text(programs[check.name])
             commands.append(f"python -m pytest -q {check.name}")
@@ -219,7 +232,7 @@ def test_programs_in_the_docs_print_the_output_shown(page: str, tmp_path: Path) 
     for name in programs:
         if "/" in name and name.removesuffix(".py").replace("/", ".") in all_text:
             imported.add(name)
-    imported.update(SERVED_ELSEWHERE.get(Path(page).stem, ()))
+    imported.update(SERVED_ELSEWHERE.get(key, ()))
     assert [name for name in programs if not any(name in c for c in commands) and name not in imported] == []
 
 
@@ -344,7 +357,9 @@ def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -
 
 
 def test_decisions_name_their_alternatives() -> None:
-    sections = (DOCS / "internals/decisions.md").read_text().split("\n### ")[1:]
+    texts = [(ROOT / page).read_text().partition("## Design decisions")[2] for page in FOLDER_PAGES]
+    texts.append((DOCS / "internals/decisions.md").read_text())
+    sections = [section for text in texts for section in text.split("\n### ")[1:]]
     assert sections
     for section in sections:
         assert "\nRejected: " in section, section
@@ -417,7 +432,7 @@ async def _nodes_and_a_client_meet(tls: Certificates, credential: Path) -> None:
 
 
 def test_counts_that_the_security_page_names_exist() -> None:
-    table = (DOCS / "operations/security.md").read_text().partition("| Counter | Counts |")[2].partition("## ")[0]
+    table = (ROOT / "ringcast/security/README.md").read_text().partition("| Counter | Counts |")[2].partition("## ")[0]
     named = set(re.findall(r"`(\w+)`", table))
     assert named
     code = "".join(file.read_text() for part in ("runtime", "discovery") for file in (ROOT / part).rglob("*.py"))
@@ -426,7 +441,7 @@ def test_counts_that_the_security_page_names_exist() -> None:
     assert {name for name in named if name.removeprefix("membership_") not in words} == set()
 
 
-@pytest.mark.parametrize("page", MANUAL)
+@pytest.mark.parametrize("page", [*MANUAL, *(f"../{page}" for page in FOLDER_PAGES)])
 def test_files_and_methods_that_a_page_names_exist(page: str) -> None:
     """Pages name code as `runtime/routing/router.py` and `Router.ask`: both must be there."""
     text = (DOCS / page).read_text()
