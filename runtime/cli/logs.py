@@ -44,7 +44,8 @@ def logs(options: QueryOptions, follow: bool, since: float | None, level: str | 
     --json, prints one object per line.
 
     Times are those of this machine's clock: local in text, and UTC in JSON. A printed line belongs to the job that its
-    worker process runs at that moment. A line is broken after 65,536 characters.
+    worker process runs at that moment. A line is broken after 65,536 characters. The records of a QueueHandler whose
+    listener is in another process are left out.
 
     Says on stderr what is missing. Exits with code 1 if a member does not respond.
     """
