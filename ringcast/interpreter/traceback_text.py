@@ -20,7 +20,7 @@ STACKS_MAX = 256
 FRAMES_MAX = 50
 """The most frames of a remembered stack."""
 
-_SPECIAL_ERRORS = BaseExceptionGroup, NameError, AttributeError
+_SPECIAL_ERRORS: tuple[type[BaseException], ...] = BaseExceptionGroup, NameError, AttributeError
 """A group has several stacks. For the others, Python looks at the variables of the last frame to suggest a name."""
 
 _texts: dict[tuple[_Place, ...], str] = {}

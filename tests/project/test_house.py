@@ -68,7 +68,8 @@ def test_no_module_has_a_vague_name() -> None:
 def test_links_of_every_page_lead_somewhere() -> None:
     dead: list[str] = []
     for page in tracked("*.md"):
-        prose = re.sub(r"`[^`\n]+`", "", page.read_text())  # code such as `Page[int](1)` is not a link
+        # Code such as `Page[int](1)` is not a link.
+        prose = re.sub(r"```.*?```|`[^`\n]+`", "", page.read_text(), flags=re.DOTALL)
         targets = re.findall(r"\]\(([^)#\s]+)", prose)
         files = [target for target in targets if not re.match(r"[a-z]+:", target)]
         dead += [f"{page.name}: {target}" for target in files if not (page.parent / target).exists()]

@@ -166,7 +166,7 @@ def _rewritten(part: Any, change: Callable[[Schema, bool], Schema], is_in_model:
 def _compiled[T](cls: Callable[..., T], core: Any) -> T:
     try:
         return cls(core, _CORE_CONFIG, _use_prebuilt=False)  # or models would use the schemas that they were built with
-    except TypeError:  # an older pydantic
+    except TypeError:  # pydantic 2.12, which an application may have without the extra
         return cls(core, _CORE_CONFIG)
 
 
