@@ -194,6 +194,7 @@ class Locator:
             )
             self._nowhere.down_reason = (
                 "no node has it now. It is being started, or its class was imported just now, "
+                "or a deployment is restarting its only host, "
                 "or it waits for a node that fits: `ringcast actors` shows whether it waits, and for what"
             )
         return self._nowhere

@@ -202,6 +202,24 @@ async def test_tells_become_dead_letters_if_the_host_stays_away() -> None:
             await caller.ref(Model, 0).infer(0)
 
 
+@simulated(limit=400)
+async def test_a_steady_caller_learns_that_the_host_stays_away() -> None:
+    async def call_steadily(node: Node) -> list[str]:
+        model = using(node.ref(Model, 0), timeout=20)
+        calls = []
+        for _ in range(11):
+            calls.append(asyncio.ensure_future(model.infer(0)))
+            await asyncio.sleep(10)
+        return [str(error) for error in await asyncio.gather(*calls, return_exceptions=True)]
+
+    async with cluster(0, hosts=[__name__]) as c:
+        caller, gpu = await lab(c)
+        await c.leave(gpu)
+        errors = await caller.run(call_steadily)
+        assert "a deployment is restarting its only host" in errors[0]
+        assert "no member of the cluster hosts" in errors[-1]
+
+
 @simulated(limit=200)
 async def test_nobody_waits_for_a_host_that_is_no_worker() -> None:
     async with cluster(0, hosts=[__name__]) as c:
