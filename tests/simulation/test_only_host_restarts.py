@@ -92,12 +92,12 @@ async def test_messages_in_the_mailbox_and_in_flight_are_handled_once_and_in_ord
 
 @simulated(limit=200)
 async def test_calls_in_flight_to_an_inactive_actor_wait() -> None:
-    async def ask_new_keys(node: Node) -> None:
-        asks = []
-        for key in range(300):
-            asks.append(asyncio.ensure_future(node.ref(Model, key).infer(key)))
-            await asyncio.sleep(0.0001)
-        assert await asyncio.gather(*asks) == list(range(300))
+    async def ask_until_it_leaves(node: Node) -> list[int]:
+        asks: list[asyncio.Future[int]] = []
+        while len(node.members) == 3 and not any(member.leaving for member in node.members):
+            asks.append(asyncio.ensure_future(node.ref(Model, len(asks)).infer(len(asks))))
+            await asyncio.sleep(0.0002)
+        return await asyncio.gather(*asks)
 
     async def restart_at_once() -> None:
         await c.leave(gpu)
@@ -105,8 +105,9 @@ async def test_calls_in_flight_to_an_inactive_actor_wait() -> None:
 
     async with cluster(0, hosts=[__name__]) as c:
         caller, gpu = await lab(c)
-        await asyncio.gather(caller.run(ask_new_keys), restart_at_once())
-        assert sorted(handled) == list(range(300))
+        answers, _ = await asyncio.gather(caller.run(ask_until_it_leaves), restart_at_once())
+        assert answers == sorted(handled) == list(range(len(answers)))
+        assert answers
 
 
 @simulated(limit=200, tls=True)
