@@ -52,8 +52,8 @@ def _adapt_signature(
     """Rewrite what Sphinx prints but cannot parse again: a ParamSpec, a class as default, a default factory."""
     if not signature:
         return None
-    signature = re.sub(r"(\w+): ~typing\.~(\w+)", r"\1: \2.\1", signature)
-    signature = re.sub(r"\[~(\w+)\]", r"\1", signature)
+    signature = re.sub(r"\b(args|kwargs): ~typing\.([A-Z])\b", r"\1: \2.\1", signature)
+    signature = re.sub(r"\[~typing\.([A-Z])\]", r"\1", signature)
     signature = re.sub(r"<class '([\w.]+)'>", r"\1", signature)
     return re.sub(r"<[^<>]*>", "...", signature), returns
 
