@@ -117,7 +117,10 @@ def gateway(
     """Serve the exposed actors of each MODULE over HTTP.
 
     The actors run on other nodes, such as those of `ringcast up MODULE`. The page /docs lists the routes. On SIGTERM or
-    Ctrl-C, calls in progress finish first.
+    Ctrl-C, streams end, and calls in progress get 30 s to finish.
+
+    /livez answers from the start. /readyz answers while some node hosts one of the classes or, with --credential, while
+    the gateway is connected.
     """
     with raised_as(click.UsageError, ConfigError):
         set_up_logs(whole_process=True)

@@ -54,8 +54,8 @@ SERVED_ELSEWHERE = {
 """The programs that need a web server, PyTorch, a LAN or a broker, by their page. Tests in integration/ run them."""
 SILENT = {
     "agents": ["ag_ui_route.py", "support.py"],
-    "gateway": ["litestar_carts.py"],
     "jobs": ["tenants.py"],
+    "programs/gateway": ["litestar_carts.py"],
     "programs/jobs": ["invoices.py", "thumbnails.py"],
 }
 """The programs that only define something, by their page. The page shows no command for them, but they must run."""
