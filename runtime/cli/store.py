@@ -78,6 +78,9 @@ def backup(file: str, address: str | None, cluster: str, overwrite: bool, as_jso
     """Write a snapshot of the store to FILE, and verify it.
 
     Nodes may keep running on SQLite and PostgreSQL. A Redis store cannot be backed up while they are writing.
+
+    On PostgreSQL, a read-only role or a standby is enough. To read from a standby, name only that host. If the command
+    is killed, it leaves a .partial file, which you can delete.
     """
     with _refusing():
         _run(_store_at(address, cluster), BackupTarget(_path(file), overwrite=overwrite), as_json)

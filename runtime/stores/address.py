@@ -100,6 +100,24 @@ def file_of(name: str) -> Path:
 def store_at(address: str) -> Store:
     """Return the unopened store for an address.
 
+    PostgreSQL's URLs, ``host=… dbname=…`` strings and ``PG*`` variables work as in ``psql``, and so do the usual URLs
+    of SQLAlchemy, Prisma and node-postgres. The database's encoding should be UTF8. These parameters are special:
+
+    * ``schema`` holds the tables, ``ringcast_send`` and the SQL views. Each schema is a separate store.
+    * ``max_connections`` limits a node's connections, and lets it take the server's last free ones. Set it if bursts
+      are slow while ``ringcast_store_connections_held_back_total`` grows. PgBouncer in session mode must allow two.
+    * ``statement_cache_size=100`` saves a round trip behind PgBouncer 1.21 or later with ``max_prepared_statements``.
+    * ``channel_binding=require`` verifies the certificate instead.
+    * Keepalive and pool parameters are ignored, and unknown ones become session settings. For example,
+      ``default_toast_compression`` overrides the choice of lz4, which nodes make unless the server has a standby.
+
+    Redis also has the schemes ``rediss``, ``valkey``, ``valkeys`` and ``unix:///path?db=0``. Its user needs the ACL
+    rules ``~ringcast:* +@all -@admin -@dangerous +info``. Its parameters include:
+
+    * ``ssl_ca_certs`` names a CA file. ``ssl_cert_reqs=none``, which Heroku needs, trusts any server.
+    * ``max_connections=1`` suits a server that has no two for each node. A slow save or a dead connection can then
+      outlast ``takeover_after``, so raise that, or add ``socket_timeout=2``, which fails any slower command.
+
     Args:
         address: ``memory:``, ``sqlite:///relative/path``, ``sqlite:////absolute/path``,
             ``postgresql://user:password@host:port/database`` or ``redis://host:port/database``.
