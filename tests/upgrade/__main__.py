@@ -1,5 +1,8 @@
 """Upgrade three pods from the release to this checkout, block one, kill all, and roll back, all under load.
 
+The pods emulate a StatefulSet in network namespaces, and share a SQLite store. Each start gives a pod a new address,
+and name resolution lags. A blocked pod must answer ``/livez`` and stay a member. `scenario` has the paces and goals.
+
 Needs root, iproute2 and the repository's history. Exits with 1 if a call fails during the upgrade or the rollback, or
 if a write is lost at any time. The full run takes about three minutes and needs an idle machine, because it also
 fails if a time misses its goal.

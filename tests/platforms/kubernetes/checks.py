@@ -1,6 +1,9 @@
 """The files in deploy/ work with the manual's commands, which are read from its pages.
 
 pytest does not find this file by itself, because it needs the cluster of `__main__`.
+
+No acknowledged call may be lost or repeated. Failed calls are only reported, because the guest can starve its nodes.
+The cluster has one machine, and Debian stands in for the base image. Of compose.yaml, only the nodes run.
 """
 
 import json
