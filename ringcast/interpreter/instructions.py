@@ -67,7 +67,7 @@ def first_use_of_attribute(
     parameter = function.__code__.co_varnames[0]
     reads_by_name = not {"getattr", "hasattr", "vars", "__dict__"}.isdisjoint(function.__code__.co_names)
     for previous, instruction in pairwise(dis.get_instructions(function)):
-        if methods and instruction.opname in ("LOAD_ATTR", "LOAD_METHOD"):
+        if methods and instruction.opname == "LOAD_ATTR":
             method = methods.pop(instruction.argval, None)
             if first_use_of_attribute(method, attribute, methods) == "read":
                 return "read"
@@ -130,7 +130,7 @@ def _read_from(code: CodeType, offset: int, attribute: str) -> str | None:
     """Return the variable whose attribute is the operand of the instruction at `offset` on every path, if any."""
     *before, current = (step for step in dis.get_instructions(code) if step.offset <= offset)
     passed = [current]
-    while before and before[-1].opname in ("PRECALL", "COPY", "EXTENDED_ARG"):
+    while before and before[-1].opname in ("COPY", "EXTENDED_ARG"):
         passed.append(before.pop())
     if len(before) < 2 or any(step.is_jump_target for step in (before[-1], *passed)):
         return None
@@ -153,7 +153,7 @@ def has_implementation(function: object) -> bool:
     # The source may be unavailable, as for a class that was sent by value.
     instructions = _essential_instructions(function)
     if function.__code__.co_names[:1] == ("NotImplementedError",):
-        return any(name in ("RETURN_VALUE", "RETURN_CONST") for name, _ in instructions)
+        return any(name == "RETURN_VALUE" for name, _ in instructions)
     return instructions not in (_essential_instructions(empty), _essential_instructions(empty_async))
 
 
@@ -162,10 +162,10 @@ def _essential_instructions(function: Callable[..., object]) -> list[tuple[str, 
     return [(one.opname, one.argval) for one in dis.get_instructions(function) if one.opname != "NOP"]
 
 
-_PARTS_OF_AWAIT = frozenset({"LOAD_CONST", "SEND", "YIELD_VALUE", "RESUME"})
+_PARTS_OF_AWAIT = frozenset({"PUSH_NULL", "LOAD_CONST", "LOAD_COMMON_CONSTANT", "SEND", "YIELD_VALUE", "RESUME"})
 """The instructions that follow the one with which an ``await`` begins."""
 
-_ENTERING = frozenset({("BEFORE_ASYNC_WITH", None), ("GET_AWAITABLE", 1), ("GET_AITER", None), ("GET_ANEXT", None)})
+_ENTERING = frozenset({("GET_AWAITABLE", 1), ("GET_AITER", None), ("GET_ANEXT", None)})
 """The instructions that enter an ``async with`` or ``async for``. Several may share a place in the source."""
 
 
