@@ -522,6 +522,7 @@ class Record:
         self.seed, self.on = seed, on
         self.ids, self.steps = itertools.count(), itertools.count()
         self.is_loading = True
+        self.is_over = False
         self.began = self.last_work = 0.0
         self.targets: list[Name] = []
         self.hows: list[How] = []

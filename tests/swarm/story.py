@@ -88,6 +88,12 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
                 await c.running[0].run(surges.find_overdue_work)
             note(checks.at_rest())
 
+    async def whole_story() -> None:
+        try:
+            await story()
+        finally:
+            record.is_over = True
+
     record.begin(seed, on)
     try:
         with (
@@ -100,7 +106,7 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             early_starts(saved_first=2),
             simulated_lending() if is_borrowed(on) else nullcontext(),
         ):
-            run(story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
+            run(whole_story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
     except Exception as error:
         if not str(error).startswith("exceptions that nobody caught"):  # the checks list those
             note([Violation(f"story:{type(error).__name__}", error)])

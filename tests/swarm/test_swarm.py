@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import ast
+import asyncio
 import re
 from pathlib import Path
 
 import pytest
 
+from ringcast.testing import Cluster
+
+from . import story
 from .__main__ import main
 from .planted import BUGS
-from .record import record
+from .record import Fault, record
 from .story import play
 from .switches import SWITCHES, drawn
 
@@ -54,6 +58,29 @@ def test_a_seed_gives_the_same_run_each_time() -> None:
         play(5, on, 3.0)
         digests.add(record.cluster.sim.digest())
     assert len(digests) == 1
+
+
+@pytest.mark.slow
+def test_a_burst_waits_for_the_connections_that_a_healed_cut_still_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def cut(c: Cluster) -> None:
+        caller = record.random("overload").choice(c.running)
+        other = next(node for node in c.running if node is not caller)
+        record.faults.append(Fault(c.now, "cut", caller.name, other.name, 4.5))
+        await c.cut(other, caller)
+        await asyncio.sleep(4.5)
+        await c.heal()
+
+    monkeypatch.setattr(story, "lasting_faults", cut)
+    assert play(0, frozenset({"asks", "overload"}), 1.0) == {}
+
+
+@pytest.mark.slow
+def test_a_story_that_fails_is_not_blamed_for_its_teardown(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(c: Cluster) -> None:
+        raise LookupError("planned")
+
+    monkeypatch.setattr(story, "lasting_faults", fail)
+    assert play(0, frozenset({"queues"}), 1.0) == {"story:LookupError": ["planned"]}
 
 
 def test_every_switch_is_drawn_on_and_off() -> None:

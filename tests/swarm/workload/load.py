@@ -148,7 +148,8 @@ class Load:
             self._surprised(activity, error)
 
     def _surprised(self, activity: Activity, error: Exception) -> None:
-        if self._process not in record.gone:  # the end of a simulation closes the coroutines of killed processes
+        # The end of a simulation closes the coroutines of killed processes, and all of them if the story has failed.
+        if self._process not in record.gone and not record.is_over:
             record.surprises.append((f"{activity.__name__} on {self._process} at {record.now:.4f}", error))
 
     async def _follow(self, node: Node, standing: dict[asyncio.Task[None], Activity]) -> None:

@@ -7,7 +7,7 @@ import itertools
 import time
 from collections.abc import Awaitable, Callable
 
-from ringcast import Actor, After, CallError, DurableActor, Node, RunHandle, handler, start, tell, using
+from ringcast import Actor, After, CallError, DurableActor, Node, RunHandle, Unreachable, handler, start, tell, using
 from ringcast.testing import Cluster
 
 from ..record import Fault, record
@@ -19,6 +19,8 @@ BURST = 8.0
 """Only the calls of its second half count, by which time the node must have got over the burst's sudden start."""
 CALM = 4.0
 KEYS = 300
+UNACKNOWLEDGED = 5.0
+"""Seconds after which TCP ends a connection whose data is not acknowledged."""
 SOURCES = ("application", "send", "reminder", "workflow")
 
 
@@ -61,6 +63,11 @@ async def _offer(call: Callable[[int], Awaitable[None]], load: float, seconds: f
     return answers[len(answers) // 2 :]
 
 
+def _has_just_healed(fault: Fault) -> bool:
+    has_dropped_packets = fault.kind in ("cut", "partition", "suspend")
+    return has_dropped_packets and record.now <= fault.at + fault.seconds + UNACKNOWLEDGED
+
+
 async def burst(c: Cluster) -> None:
     """Overload one node with calls, perhaps while its loop has other work too, and then call it at a low rate."""
     rng = record.random("overload")
@@ -73,7 +80,14 @@ async def burst(c: Cluster) -> None:
     async def locate(node: Node) -> list[str]:
         return await asyncio.gather(*(using(node.ref(Counter, key), timeout=30).machine() for key in range(KEYS)))
 
-    machines = await caller.run(locate)
+    try:
+        machines = await caller.run(locate)
+    except Unreachable:
+        # TCP doubles its pauses, so it may give up on data from before a path has healed without sending it again.
+        if not any(_has_just_healed(fault) for fault in record.faults):
+            raise
+        await asyncio.sleep(UNACKNOWLEDGED)
+        machines = await caller.run(locate)
     keys = [key for key, machine in enumerate(machines) if machine == machines[0]]
     host = next(node for node in c.running if node.name == machines[0])
 
