@@ -16,6 +16,7 @@ from ....actors.supervisor import Supervisor
 from ...activation.lifecycle.life import FENCED, RESTARTABLE_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, TASKS_PER_SLICE, UPDATE, SlicedWork, consume, run_to_end
 from ...transport import rpc
+from ..child_events import ChildEvent
 from ..declaration import ChildOptions
 from ..notes_format import options_in
 from ..rules.children import SupervisedChildren
@@ -96,9 +97,12 @@ class SupervisorSide:
         return is_in_pool and self._supervision.has_successors()
 
     def is_failing(self, cell: Cell, now: float) -> bool:
-        """Return whether an actor exceeded the root's restart intensity, and has not stayed up long enough since."""
+        """Return whether an actor's failure exceeded the root's restart intensity, and it has not stayed up since.
+
+        An actor that keeps stopping itself exceeds the intensity too, but has not failed.
+        """
         state = spawn_state_of(cell)
-        if state is None or not state.is_failing:
+        if state is None or not state.is_failing or state.down_event == ChildEvent.ENDED:
             return False
         return state.is_down or now - state.started_at < self._root_strategy.within
 

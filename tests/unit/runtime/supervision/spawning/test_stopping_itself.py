@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from ringcast import TRANSIENT, Actor, props, tell
+from ringcast.runtime.reports.rows import describe_cell
 from ringcast.testing import cluster, simulated
 
 
@@ -40,3 +41,20 @@ async def test_the_remedy_works_and_is_not_offered_for_a_failure() -> None:
         assert await c.node(0).lookup(Watering, "once") is None
         assert any("keeps failing" in str(line) for line in c.sim.log)
         assert not any("TRANSIENT" in str(line) for line in c.sim.log)
+
+
+@simulated
+async def test_reports_show_it_as_restarting_and_only_a_failure_as_failing() -> None:
+    async with cluster(1) as c:
+        done = await c.node(0).spawn(props(Watering), name="done")
+        broken = await c.node(0).spawn(props(Watering, True), name="broken")
+        await asyncio.sleep(10)
+        supervision = c.node(0).node._parts.supervision
+        of_done, of_broken = (
+            describe_cell(supervision.local_cell(ref._type_name, ref._key), supervision) for ref in (done, broken)
+        )
+        assert of_done["state"] == "restarting"
+        assert of_done["restarts"] > 3
+        assert "failing" not in of_done
+        assert of_broken["state"] == "failing"
+        assert "the valve is stuck" in of_broken["failing"]["why"]
