@@ -7,9 +7,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import CallError, CallTimeout, Unreachable
+from ringcast._timing.clock import monotonic
+from ringcast.errors import NOT_SENT, CallError, CallTimeout, Unreachable
 
-from ....actors.ref import ActorRef, require_ref
+from ....actors.ref import ActorRef, display, require_ref
+from ....discovery.window import release_of
 from ...activation.lifecycle.life import EndReason
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
@@ -50,20 +52,16 @@ class ActorStopper:
             WrongArguments: If the ref is keyed, and its key is the name of a spawned actor, which goes on running.
         """
         target = require_ref(ref, "stop")
+        is_keyed = target._node is None
+        if is_keyed:
+            await self.deactivate(target._type_name, target._key)
+            await self._supervision.namesakes.refuse_ref(target)
+            return
         if supervisors_reason is None:
             order = rpc.STOP(target._type_name, target._key)
         else:
             order = rpc.STOP_CHILD(target._type_name, target._key, supervisors_reason, True)
-        is_keyed = target._node is None
-        if is_keyed:
-            await self._stop_keyed(target._type_name, target._key, order)
-            await self._supervision.namesakes.refuse_ref(target)
-        else:
-            await self._stop_spawned(target, order, is_by_supervisor=supervisors_reason is not None)
-
-    async def deactivate(self, type_name: str, key: Any) -> None:
-        """Stop a keyed actor, for a caller that has no ref."""
-        await self._stop_keyed(type_name, key, rpc.STOP(type_name, key))
+        await self._stop_spawned(target, order, is_by_supervisor=supervisors_reason is not None)
 
     async def _stop_spawned(self, ref: ActorRef, order: rpc.RpcRequest[bool | None], *, is_by_supervisor: bool) -> None:
         """Send the order to the actor's last known node, and follow the actor until some node has stopped it."""
@@ -98,19 +96,44 @@ class ActorStopper:
 
         await self._node_calls.repeat(attempt, RETRY_DELAY, despite=())
 
-    async def _stop_keyed(self, type_name: str, key: Any, order: rpc.RpcRequest[Any]) -> None:
+    async def deactivate(self, type_name: str, key: Any) -> None:
         """Have a keyed actor's owner deactivate it. During a network split, make sure that the stop is logged."""
-        classes = self._host.classes
-        actor_class = classes.named(type_name)
+        actor_class = self._host.classes.named(type_name)
         actor = type_name, key
         stop_log = self._supervision.stop_exchange.log
         # This is just after the actor's last logged stop, or 0. So it changes if the order below is logged.
         last_stop_before = stop_log.time_for(actor, 0)
-        await self._node_calls.call(classes.owner(actor_class, key, None), order)
+        await self._stop_on_owner(type_name, key)
         was_logged = stop_log.time_for(actor, 0) != last_stop_before
         # Only three nodes know that an actor is always on, and all of them may be on the other side of a split.
         if self._supervision.revival.may_be_split and not was_logged and not actor_class.is_durable:
             await self._record_stop_of_name(actor)
+
+    async def _stop_on_owner(self, type_name: str, key: Any) -> None:
+        """Send the order to a keyed actor's owner, and again if the actor has moved before it arrives.
+
+        Raises:
+            Unreachable: If this node and the other one go on disagreeing about the owner.
+        """
+        classes = self._host.classes
+        node_calls = self._node_calls
+        deadline = monotonic() + node_calls.timeout
+
+        async def attempt() -> TryAgain | None:
+            owner = classes.owner(classes.named(type_name), key, None)
+            # Limited nodes lack the method, and so do those of 0.11. The second is checked until 0.13.
+            if not node_calls.can_call(owner, rpc.STOP_IF_OWNED) or release_of(self._host.members[owner]) < 12:
+                await node_calls.call(owner, rpc.STOP(type_name, key))
+                return None
+            if await node_calls.call(owner, rpc.STOP_IF_OWNED(type_name, key)):
+                return None
+            if monotonic() < deadline:
+                return TryAgain()
+            actor = display(type_name, key)
+            what = f"{actor} was not stopped, because it is moving to or from node {owner}: stop it again"
+            raise Unreachable(what, certainty=NOT_SENT, actor=actor, node=owner)
+
+        await node_calls.repeat(attempt, RETRY_DELAY, despite=())
 
     async def _record_stop_of_name(self, actor: ActorId) -> None:
         """Log the stop of an actor that runs nowhere here, because a node that is away could bring it back."""

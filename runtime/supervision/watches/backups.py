@@ -6,8 +6,8 @@ the watch to the watcher's new owner, which backs it up again before acknowledgi
 three nodes fail at once, whether or not the watched actor's node is among them.
 
 The first backup acts at once. The second acts a little later, unless it learns that the handover is done. Handing over
-a watch that the owner already has, or that has ended on that node, has no effect. A keyed target may have stopped while
-its notice could only go to the lost node, so each backup then asks the target's node (`recent_stops`).
+a watch that the owner already has, or that has ended (`ended_watches`), has no effect. A keyed target may have stopped
+while its notice could only go to the lost node, so each backup then asks the target's node (`recent_stops`).
 
 During a move, the former and the new node both send a record, and these can arrive in either order. A backup cannot
 tell which one is current, so it keeps each until its own node withdraws it, or is lost and the handover is done.
@@ -36,6 +36,7 @@ from .handover_format import (
     BackupRecord,
     Handover,
     HandoverId,
+    WatchHandover,
     handover_request,
     record_from_wire,
 )
@@ -197,6 +198,8 @@ class WatchBackups:
             return None if await self._node_calls.call(owner, request) else TryAgain()
 
         def is_due() -> bool:
+            if isinstance(record.handover, WatchHandover) and self._supervision.ended_watches.covers(record.handover):
+                return False  # the node on which it has ended may be gone, and the owner may never have heard of that
             return end_reason is not None or self._is_stored(record)
 
         await self._node_calls.repeat(attempt, RETRY_DELAY, while_=is_due)

@@ -15,6 +15,7 @@ Two things are handed over: a keyed actor's watch, and a keyed actor's request t
 from __future__ import annotations
 
 import json
+import math
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -51,7 +52,7 @@ class WatchHandover:
     target: ActorId
     target_node_hint: str | None
     target_host: Identity | None
-    began_in_view: int
+    began_in_view: float
 
     @property
     def id(self) -> HandoverId:
@@ -62,9 +63,10 @@ class WatchHandover:
         """Return this watch as a backup must have it once it has fired, and its notice still waits in a mailbox.
 
         A backup asks the target's node only for the stops of later views than `began_in_view`, and this stop may have
-        been in that very view. The format has no field for a notice, so the watch is dated back by one view.
+        been in that very view. The format has no field for a notice, so the watch is dated back by half a view. A
+        whole one would make it look like an earlier watch of that target, which may have ended (`ended_watches`).
         """
-        return replace(self, began_in_view=self.began_in_view - 1)
+        return replace(self, began_in_view=math.ceil(self.began_in_view) - 0.5)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,15 +138,15 @@ def handover_request(handover: Handover, end_reason: str | None = None) -> rpc.R
 
 
 def handover_from_wire(
-    watcher: ActorId, target: ActorId, hint: str | None, host: list[Any] | None, since: int
+    watcher: ActorId, target: ActorId, hint: str | None, host: list[Any] | None, since: float
 ) -> Handover:
     """Decode the fields that a request of `handover_request` and a backup's record begin with."""
     if _pair(target) == _ALWAYS_ON_TARGET:
-        return AlwaysOnHandover(_pair(watcher), -1 - since, origin_in(hint), _reasons_in(hint))
+        return AlwaysOnHandover(_pair(watcher), -1 - int(since), origin_in(hint), _reasons_in(hint))
     return WatchHandover(_pair(watcher), _pair(target), hint, None if host is None else _pair(host), since)
 
 
-def _fields_of(handover: Handover) -> tuple[ActorId, ActorId, str | None, list[Any] | None, int]:
+def _fields_of(handover: Handover) -> tuple[ActorId, ActorId, str | None, list[Any] | None, float]:
     """Return the wire fields: watcher, target, hint, host and since."""
     if isinstance(handover, AlwaysOnHandover):
         return handover.actor, _ALWAYS_ON_TARGET, _hint_of(handover), None, -1 - handover.requested_in_view

@@ -108,7 +108,7 @@ class NoticeDelivery:
         assert watch.watcher is not None, "only actors get notices by mailbox"
         state = spawn_state_of(cell)
         if state is None:
-            self._table.ignore_handovers(watch.watcher, watch.target, self._table.view_number)
+            self._supervision.ended_watches.add(watch.watcher, watch.target, [watch])
         elif state.watching is not None:
             state.watching.pop(watch.target, None)
             self._supervision.row_writer.write_soon(state)

@@ -87,13 +87,13 @@ class RecentStops:
         notice.add_done_callback(on_done)
 
     async def _on_missed_stops(
-        self, lost_node: list[Any] | None, after_view: int, actors: list[ActorId]
+        self, lost_node: list[Any] | None, after_view: float, actors: list[ActorId]
     ) -> list[str | None]:
         """Answer `ask_for_missed`: for each actor, the reason of a stop that its watch has missed, or None."""
         incarnation = None if lost_node is None else (lost_node[0], lost_node[1])
         return [self._missed_reason((type_name, key), incarnation, after_view) for type_name, key in actors]
 
-    def _missed_reason(self, actor: ActorId, lost_node: Identity | None, after_view: int) -> str | None:
+    def _missed_reason(self, actor: ActorId, lost_node: Identity | None, after_view: float) -> str | None:
         """Return the reason of an actor's last stop, if that came after a view or its notice to a node was lost."""
         stop = self._stops.get(actor)
         if stop is None:
@@ -105,7 +105,7 @@ class RecentStops:
     # ---- on the watcher's node, or a backup ------------------------------------------------------
 
     async def ask_for_missed(
-        self, lost_node: Identity | None, after_view: int, targets: Sequence[ActorId], nodes: Iterable[str]
+        self, lost_node: Identity | None, after_view: float, targets: Sequence[ActorId], nodes: Iterable[str]
     ) -> dict[ActorId, str]:
         """Ask `nodes` for the stops of `targets` that their watches have missed, and return the reasons.
 

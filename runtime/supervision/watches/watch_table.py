@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -20,9 +19,6 @@ if TYPE_CHECKING:
     from ..actor_ids import ActorId
     from ..supervision import Supervision
 
-NOTIFIED_MAX = 10_000
-"""The number of ended watches that are remembered, to ignore duplicate handovers of them."""
-
 
 @dataclass(slots=True, eq=False)
 class Watch:
@@ -34,6 +30,7 @@ class Watch:
         callback: For a watch of application code: is called once, with the reason of the target's end.
         watcher: For a watch of an actor: that actor.
         began_in_view: The number of the view in which the watch began; 0 until it is added to the table.
+        arrived_in_view: The last view in which this node, as the owner, has accepted a handover of it; 0 if none.
         target_host: The node incarnation that runs the target; None during the lookup.
         former_hosts: The other nodes with which the watch was registered, while the target ran there.
         unasked_owners: The nodes that have owned a keyed target while the watch was not registered there.
@@ -49,7 +46,8 @@ class Watch:
     ref: ActorRef
     callback: Callable[[str], None] | None = None
     watcher: ActorId | None = None
-    began_in_view: int = 0
+    began_in_view: float = 0
+    arrived_in_view: int = 0
     target_host: Identity | None = None
     former_hosts: tuple[str, ...] = ()
     unasked_owners: tuple[str, ...] = ()
@@ -100,8 +98,6 @@ class WatchTable:
         """The watches of actors, by watcher and then by target."""
         self.class_names: set[str] = set()
         """The classes of all targets and watchers that the table has ever had."""
-        self._ended_up_to_view: OrderedDict[tuple[ActorId, ActorId], int] = OrderedDict()
-        """By keyed watcher and target: the last view whose watches have ended, by a notice or by ``unwatch``."""
 
     @property
     def view_number(self) -> int:
@@ -121,6 +117,7 @@ class WatchTable:
             watch.began_in_view = self.view_number
         if watch.watcher is not None:
             self.by_watcher.setdefault(watch.watcher, {})[watch.target] = watch
+            self._supervision.ended_watches.exempt(watch.watcher, watch.target, watch.began_in_view)
 
     def find(self, watcher: ActorId, target: ActorId) -> Watch | None:
         """Return the watch that an actor has on a target, if any."""
@@ -173,21 +170,3 @@ class WatchTable:
             self.cancel(watch)
         else:
             self.drop(watch)
-
-    # ---- duplicate handovers ---------------------------------------------------------------------
-
-    def ignore_handovers(self, watcher: ActorId, target: ActorId, up_to_view: int) -> None:
-        """Record that a keyed actor's watches of a target have ended, if they began in this view or before."""
-        ended = self._ended_up_to_view
-        earlier = ended.pop((watcher, target), up_to_view)  # inserted anew, so that the oldest entry stays first
-        ended[watcher, target] = max(up_to_view, earlier)
-        if len(ended) > NOTIFIED_MAX:
-            ended.popitem(last=False)
-
-    def has_already_ended(self, handover: WatchHandover) -> bool:
-        """Return whether a handover is that of a watch which has had its notice here, or was cancelled here."""
-        return handover.began_in_view <= self._ended_up_to_view.get(handover.id, -1)
-
-    def forget_ended(self) -> None:
-        """Forget which watches have ended. After a fence, the numbers of the views may start anew."""
-        self._ended_up_to_view.clear()

@@ -1,7 +1,8 @@
 """Makes watches follow their watchers to other nodes. This module has both the former node's part and the new one's.
 
-A keyed watcher's watches are handed over to its new owner, one by one. A limited node may not watch remote actors, so
-if the watcher moves to one, the watch stays behind and is handed over only once it has fired.
+A keyed watcher's watches are handed over to its new owner, one by one. That begins when its activation has ended,
+because its last turn may still begin or end watches. A limited node may not watch remote actors, so if the watcher
+moves to one, the watch stays behind and is handed over only once it has fired.
 
 A spawned watcher restores its watches from its row. Its leaving node only passes on the ends of keyed targets that
 happen during the move, which nobody else remembers.
@@ -79,10 +80,6 @@ class WatcherMoves:
                 self._table.drop(watch)  # the targets' nodes drop them with this node's incarnation
             else:
                 self._table.cancel(watch)
-                # A watch of an earlier view may have moved here, from a node that is lost before it has withdrawn its
-                # record. The current view is left out, because the actor may watch the target again in it.
-                if watch.has_keyed_watcher and watch.began_in_view < self._table.view_number:
-                    self._table.ignore_handovers(watcher, target, watch.began_in_view)
             yield TASK
 
     async def follow_spawned_watcher(self, ref: ActorRef, watcher: ActorId, left_behind: list[Watch]) -> None:
@@ -151,6 +148,9 @@ class WatcherMoves:
     async def _try_handover(self, watch: Watch) -> TryAgain:
         """Offer a watch once to its watcher's owner, and end it here if that has taken it in its current state."""
         handover = watch.as_handover()  # anew each time, because the target may move between the attempts
+        if self._supervision.ended_watches.covers(handover):  # on a node that has had the watcher meanwhile
+            self._table.cancel(watch)
+            return AT_ONCE
         end_reason = watch.end_reason
         owner = self._table.owner_of(handover.actor)
         if owner is None:
@@ -174,7 +174,7 @@ class WatcherMoves:
         target: ActorId,
         hint: str | None,
         host: list[Any] | None,
-        since: int,
+        since: float,
         end_reason: str | None,
     ) -> bool:
         """Take over a keyed actor's watch, or the duty to keep it running. `handover_format` describes the arguments.
@@ -193,7 +193,9 @@ class WatcherMoves:
     async def _take_over_watch(self, handover: WatchHandover, end_reason: str | None) -> bool:
         """Continue a watch here, or fire it if its target has ended. Return False if this node cannot tell yet."""
         table = self._table
-        if table.has_already_ended(handover):
+        ended_watches = self._supervision.ended_watches
+        ended_watches.expect_copies()
+        if ended_watches.covers(handover):
             return True
         watch = table.find(handover.actor, handover.target)
         # If this very watch is here already, it has followed its target since, and the handover's host is outdated.
@@ -203,13 +205,16 @@ class WatcherMoves:
         if end_reason is None and is_keyed and last_host is not None and self.is_lost(handover.target, last_host):
             if not await self._is_responsible_for(handover.actor):
                 return False  # this node's view is behind, and may lack the target's node because that has just joined
+            if ended_watches.covers(handover):  # it may have ended during that wait, or begun
+                return True
             end_reason = "lost"
-            watch = table.find(handover.actor, handover.target)  # it may have begun or ended during that wait
+            watch = table.find(handover.actor, handover.target)
 
         if watch is None:
             ref = self._host.classes.ref_by_name(*handover.target, handover.target_node_hint)
             watch = Watch(table.next_number(), ref, watcher=handover.actor, began_in_view=handover.began_in_view)
             table.add(watch)
+        watch.arrived_in_view = ended_watches.view_if_owner(handover.actor) or watch.arrived_in_view
         if end_reason is not None:
             await self._registration.back_up(watch)
             self._notices.fire_and_unregister(watch, end_reason)

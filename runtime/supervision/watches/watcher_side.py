@@ -16,7 +16,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ....actors.ref import ActorRef, require_ref
-from ...activation.lifecycle.life import STOPPED_REASONS, EndReason
+from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, SlicedWork, consume, run_to_end
 from ...transport import rpc
 from ..spawn_state import require_spawn_state, spawn_state_of
@@ -123,8 +123,7 @@ class WatcherSide:
             self.table.cancel(watch)
         state = spawn_state_of(cell)
         if state is None:
-            # Only those of earlier views, because the actor may watch the target again in this one.
-            self.table.ignore_handovers(watcher, target, self.table.view_number - 1)
+            self._supervision.ended_watches.add(watcher, target, [] if watch is None else [watch])
         elif state.watching and target in state.watching:
             del state.watching[target]
             await self._supervision.row_writer.write(state)
@@ -143,17 +142,35 @@ class WatcherSide:
 
     def cell_removed(self, cell: Cell, reason: EndReason) -> None:
         """End the watches of an actor whose cell was removed. A keyed watcher that goes idle or moves keeps them."""
-        if cell.spawn_state is None and reason not in STOPPED_REASONS:
-            return
         watcher = cell.actor_class.name, cell.key
+        if cell.spawn_state is None and reason in STOPPED_REASONS:
+            self.keyed_actor_stopped(watcher)
+            return
         if watcher not in self.table.by_watcher:
             return
-        if reason == "leaving" and require_spawn_state(cell).outlives_its_node:
+        if cell.spawn_state is None:
+            if reason != FENCED and self.table.owner_of(watcher) != self._host.node_id:
+                self._host.run_in_slices(self._hand_over_all(list(self.table.by_watcher[watcher].values())))
+        elif reason == "leaving" and require_spawn_state(cell).outlives_its_node:
             left_behind = list(self.table.by_watcher[watcher].values())
             self.moves.run_handover(self.moves.follow_spawned_watcher(cell.me, watcher, left_behind))
         else:
             watches = self.table.by_watcher.pop(watcher)
             self._host.run_in_slices(self.moves.end_watches(watcher, watches, reason))
+
+    def keyed_actor_stopped(self, watcher: ActorId) -> None:
+        """End a keyed actor's watches, even those on their way from a former node."""
+        watches = self.table.by_watcher.pop(watcher, {})
+        self._supervision.ended_watches.add(watcher, None, watches.values())
+        if watches:
+            self._host.run_in_slices(self.moves.end_watches(watcher, watches, "stopped"))
+
+    def _hand_over_all(self, watches: list[Watch]) -> SlicedWork:
+        """Hand over the watches that have waited for the last turn of their keyed watcher."""
+        for watch in consume(watches):
+            if self._has_watcher_moved(watch):
+                self.moves.hand_over(watch)
+            yield TASK
 
     async def wait_for_handover(self, seconds: float) -> None:
         """Wait up to `seconds` until this leaving node has sent its notices, and other members have its watches."""
@@ -178,7 +195,6 @@ class WatcherSide:
             elif watch.has_keyed_target:
                 keyed_target_hosts[watch] = watch.target_host
             watch.target_host = None
-        self.table.forget_ended()
         me = self._registry.me
         if keyed_target_hosts and me is not None:
             self._host.background(self._catch_up(me, self.table.view_number, keyed_target_hosts))
@@ -212,6 +228,7 @@ class WatcherSide:
     def view_changed(self, view: View) -> None:
         """Fire the watches on lost targets, and follow the targets and watchers that have moved."""
         self._finish_review()
+        self._supervision.ended_watches.expect_copies()
         members = {member.identity for member in view.members}
         unpinned = self.unpinned
         self.unpinned = set()
@@ -233,10 +250,11 @@ class WatcherSide:
             yield TASK if has_acted else 2 * CHECK
 
     def _has_watcher_moved(self, watch: Watch) -> bool:
-        """Return whether a watch needs a handover, because its keyed watcher belongs to another node now."""
+        """Return whether a watch needs a handover, because its keyed watcher has left for another node."""
         if not self.table.is_current(watch) or not watch.has_keyed_watcher or watch.is_being_handed_over:
             return False
-        return not self.table.is_watcher_owned_here(watch)
+        assert watch.watcher is not None, "its watcher is keyed"
+        return not self.table.is_watcher_owned_here(watch) and self._supervision.local_cell(*watch.watcher) is None
 
     def _follow_target(self, watch: Watch, members: set[Identity], unpinned: set[ActorId]) -> bool:
         """Fire a watch if its target is lost, or register it again if that has moved. Return whether either was so."""

@@ -26,7 +26,7 @@ ORIGIN = StartOrigin("a 1 0", "abcd", 255)
     ("handover", "fields"),
     [
         (WATCH, [ACTOR, TARGET, None, ["b", 2], 5]),
-        (WATCH.with_undelivered_notice(), [ACTOR, TARGET, None, ["b", 2], 4]),
+        (WATCH.with_undelivered_notice(), [ACTOR, TARGET, None, ["b", 2], 4.5]),
         (AlwaysOnHandover(ACTOR, 5, ORIGIN), [ACTOR, ("ringcast:keep-running", 0), "a 1 0 @abcd:ff", None, -6]),
         (AlwaysOnHandover(ACTOR, 0, None), [ACTOR, ("ringcast:keep-running", 0), None, None, -1]),
         (
