@@ -115,6 +115,18 @@ class JobSchedules:
             if reminder is not None and host.classes.owner_or_none(actor_class, SCHEDULE) == host.node_id:
                 yield actor_class.name, reminder
 
+    def has_unchecked_schedule(self) -> bool:
+        """Return whether a schedule is up to this node, which has not yet made sure that it is stored."""
+        classes = self._host.classes
+        for name, job in defined_jobs.copy().items():
+            if job._schedule is None or name not in self._store.hosted_names:
+                continue
+            actor_class = classes.named(name)
+            is_owner = classes.owner_or_none(actor_class, SCHEDULE) == self._host.node_id
+            if is_owner and actor_class not in self._stored:
+                return True
+        return False
+
     def check_soon(self) -> None:
         """Check all jobs, because the node has started, the members have changed, or a class was defined."""
         host = self._host

@@ -54,6 +54,12 @@ async def test_a_schedule_runs_once_in_the_cluster_and_follows_the_code(monkeypa
 
 
 @simulated
+async def test_a_skip_right_after_the_start_runs_the_schedule() -> None:
+    async with cluster(1) as c:
+        assert await hours_in_two_days(c) == [3, 3]
+
+
+@simulated
 async def test_a_node_without_the_job_changes_nothing_and_missed_times_run_once() -> None:
     async with cluster(1) as c:
         await c.add(hosts=[begin.__module__])
