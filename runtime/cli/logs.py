@@ -65,7 +65,10 @@ async def _print_logs(options: QueryOptions, follow: bool, age: float | None, le
     rows = await reader.read()
     _print_rows(rows, options)
     if not rows and run_id is not None:
-        _notify(f"no member has given such a line of the run {run_id}; `ringcast runs show` tells what is stored of it")
+        _notify(
+            f"found no matching line of the run {run_id}. A node loses its lines when it restarts, as in a deployment, "
+            f"so look in that machine's own log. `ringcast runs show {run_id}` prints the stored run."
+        )
     return 0 if reader.is_complete else 1
 
 

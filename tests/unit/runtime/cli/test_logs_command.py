@@ -237,6 +237,13 @@ async def test_tasks_and_isolated_objects_are_shown_once_on_their_own_host(lab: 
         assert (line["host"], line["actor"]) == ("gpu-1", "logs.Studio['b']" if text == "click" else None)
 
 
+async def test_a_run_without_lines_is_explained(lab: Place, capsys: pytest.CaptureFixture[str]) -> None:
+    assert await logs(lab, "--run", "earlier") == ""
+    said = capsys.readouterr().err
+    assert "loses its lines when it restarts" in said
+    assert "`ringcast runs show earlier`" in said
+
+
 async def test_erasing_a_job_removes_its_lines(lab: Place) -> None:
     id = await run_job(lab, talk, "personal")
     (line,) = await lines(lab, "--run", id)
