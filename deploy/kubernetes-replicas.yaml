@@ -63,7 +63,7 @@ spec:
             # - {name: RINGCAST_HTTP, value: "0.0.0.0:7480"}
             # With this, a job that needs too much memory fails alone, instead of getting the pod killed. It fits the
             # limit below: see "What a node needs" in docs/operations/production.md.
-            # - {name: RINGCAST_CONFIG, value: "job_workers=1,job_memory=180MiB"}
+            # - {name: RINGCAST_CONFIG, value: "job_workers=1,job_memory=150MiB"}
           ports:
             - {name: ringcast-tcp, containerPort: 7400, protocol: TCP}
             - {name: ringcast-udp, containerPort: 7400, protocol: UDP}
