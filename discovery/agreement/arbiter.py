@@ -148,10 +148,12 @@ class Arbiter:
 
     # Sending requests
 
-    def step(self, state: GenerationState | Joiner, new_generation: Callable[[float], str], now: float) -> list[Effect]:
+    def step(
+        self, state: GenerationState | Joiner, new_generation: Callable[[int, float], str], now: float
+    ) -> list[Effect]:
         """Send the next request if it is due. Call this after every event, because any may make a request urgent.
 
-        `new_generation` returns the name for a generation that is founded at a given time.
+        `new_generation` returns the name for a generation, given its first view number and the time.
         """
         self._update_join_waits(state, now)
         schedule = self._schedule

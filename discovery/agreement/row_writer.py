@@ -78,12 +78,12 @@ class ClusterRowWriter:
         """The last view that this voter could not accept, because the row was not ready for it."""
 
     def next_request(
-        self, state: GenerationState | Joiner, new_generation: Callable[[float], str], now: float
+        self, state: GenerationState | Joiner, new_generation: Callable[[int, float], str], now: float
     ) -> RowRequest:
         """Return the request of the first rule that applies. `new_generation` names a generation that starts now."""
         if isinstance(state, Joiner):
             if self._may_found(state, now):
-                return self._found(state.me, new_generation(now))
+                return self._found(state.me, new_generation, now)
             return self._add_as_guest(state, now) or READ
         return (
             self._take_over(state, new_generation, now) or self._announce(state.view) or self._beat(state, now) or READ
@@ -141,13 +141,14 @@ class ClusterRowWriter:
             return joiner.is_candidate and has_searched
         return joiner.must_found(now)
 
-    def _found(self, me: Member, generation: str) -> RowRequest:
+    def _found(self, me: Member, new_generation: Callable[[int, float], str], now: float) -> RowRequest:
         """Return the swap that starts a generation with this node as its only member (rules "Found", "Count on")."""
-        first_view = View(generation, first_number(self._watch.highest), (me,))
+        number = first_number(self._watch.highest)
+        first_view = View(new_generation(number, now), number, (me,))
         return RowRequest(RowPurpose.FOUND, self._row_for(first_view))
 
     def _take_over(
-        self, state: GenerationState, new_generation: Callable[[float], str], now: float
+        self, state: GenerationState, new_generation: Callable[[int, float], str], now: float
     ) -> RowRequest | None:
         """Return the swap by which a node without a lease goes on without the voters, if it may (rule "Take over")."""
         if not (self._may_acquire(state, now) and self._allows_takeover(state.me) and state.wants_takeover(now)):
@@ -157,7 +158,7 @@ class ClusterRowWriter:
                 return self._decide_view(state, now)
             if now < self._watch.stale_at + self._profile.lease:
                 return None  # a surviving voter goes first, because a new generation would restart all actors
-        return self._found(state.me, new_generation(now))
+        return self._found(state.me, new_generation, now)
 
     def _may_decide_view(self, state: GenerationState) -> bool:
         """Return whether the row proves that no view after this member's was decided, so that a swap may decide it.

@@ -7,8 +7,10 @@ freed only by its member or by a view without that member.
 A fence is ``claim << 32 | count``. An owner's claim is at least the number of its view, and above every claim that a
 member remembers. A durable ticket also waits until the claim is above all that the store has handed out.
 
-Fences begin at the time when the cluster was founded, so that they grow across a restart of all nodes without a store.
-One claim stands for about a second. That holds if the last cluster has lasted a second for each of its views.
+Fences begin at the time when the cluster was founded, so that they grow across a restart of all nodes without a store,
+or with one that was restored. One claim stands for about a second, and each view since the founding adds one. So that
+holds if the last cluster has lasted a second for each of its claims. The first view's own number is not added: with a
+store it leaps at each restart, which would put fences ahead of the clock, and a restore takes it back.
 """
 
 from __future__ import annotations
@@ -58,11 +60,12 @@ class LockRules(Rules):
         self._rank = 0
         self._reported: list[tuple[str, list[Any]]] = []
 
-    def begin_at(self, founded_at: float) -> None:
-        """Count on from the Unix time at which the cluster was founded. Call this before the members are set."""
+    def begin_at(self, founded_at: float, first_view: int) -> None:
+        """Count on from the cluster's founding: its Unix time and view number. Call this before the members are set."""
         time = round((founded_at - _TIME_ORIGIN) * 1000) << _MILLISECOND_BITS
         if 0 < time < _TIME_LIMIT:  # otherwise the founder's clock was wrong
-            self._least_fence = time + (self.epoch >> 32 << COUNT_BITS)
+            views = (self.epoch >> 32) - first_view + 1
+            self._least_fence = time + (views << COUNT_BITS)
             self.claim = max(self.claim, self._least_fence >> COUNT_BITS)
 
     def claimed(self, claim: int) -> None:

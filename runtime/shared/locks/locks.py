@@ -18,7 +18,7 @@ from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, Sto
 from ....actors.durable import DurableActor
 from ....actors.turn import BetweenSteps, running_turn
 from ....discovery.features import SHARED, WITH_STORE
-from ....discovery.member import founded_at
+from ....discovery.member import first_view_number, founded_at
 from ...flow.wakeup import Signal
 from ..owner import RETRY, OwnedService, Owner, OwnerLink, shard_of
 from ..shared import Shared
@@ -57,7 +57,9 @@ class LockOwner(Owner[LockRules], name="ringcast:Locks"):
     def _follow_view(self) -> None:
         view = self._cell.host.view
         if view is not None and view.number and not self._rules.members:  # the view of a node that stands by has 0
-            self._rules.begin_at(founded_at(view.lineage))
+            first_view = first_view_number(view.lineage)
+            if first_view is not None:
+                self._rules.begin_at(founded_at(view.lineage), first_view)
         super()._follow_view()
 
     def _act(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Iterable
 from dataclasses import replace
 
@@ -13,7 +14,16 @@ from ringcast.discovery.agreement.generation import GenerationState
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.lease import promise_seconds
 from ringcast.discovery.agreement.view_log import wire_digest_of
-from ringcast.discovery.member import Member, MemberJoined, MemberLeft, MemberLost, View, ViewChanged
+from ringcast.discovery.member import (
+    Member,
+    MemberJoined,
+    MemberLeft,
+    MemberLost,
+    View,
+    ViewChanged,
+    first_view_number,
+    founded_at,
+)
 from ringcast.discovery.messages.agreement import (
     Accept,
     Accepted,
@@ -147,9 +157,15 @@ def alone(me: Member = ME) -> Bench:
 
 def test_generations_born_earlier_are_lower() -> None:
     rng = random.Random(1)
-    earlier, later = new_generation(1_700_000_000_000, rng), new_generation(1_700_000_000_001, rng)
-    assert len(earlier) == 32
+    earlier, later = new_generation(1_700_000_000_000, 2001, rng), new_generation(1_700_000_000_001, 1, rng)
     assert earlier < later
+
+
+def test_a_generation_is_named_after_its_date_and_its_first_view() -> None:
+    generation = new_generation(1_700_000_000_000, 2001, random.Random(1))
+    assert re.fullmatch("[0-9a-f]{12}-2001-[0-9a-f]{20}", generation)
+    assert (founded_at(generation), first_view_number(generation)) == (1_700_000_000, 2001)
+    assert first_view_number("018bcfe56800" + "7" * 20) is None
 
 
 def test_a_single_node_founds_a_generation_and_serves() -> None:

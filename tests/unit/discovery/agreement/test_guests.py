@@ -32,7 +32,7 @@ class Reader:
 
     def read(self, *guests: Member) -> None:
         self.now += 1
-        self.arbiter.step(self._state, lambda _: "new", self.now)
+        self.arbiter.step(self._state, lambda *_: "new", self.now)
         self.arbiter.answered(replace(EMPTY, guests=tuple(map(guest_of, guests))), self.now, is_swapped=False)
         self.arbiter.act_on_row(self._state, self.now)
 

@@ -55,7 +55,7 @@ def seconds_until_takeover(timer_delay: float) -> float:
     arbiter = Arbiter(T, LAN, rng, Founding(), 0.0, pace)
     while True:
         now = arbiter.next_deadline()
-        if arbiter.step(joiner, lambda _: "new", now) != [AskStore(None)]:
+        if arbiter.step(joiner, lambda *_: "new", now) != [AskStore(None)]:
             return now
         arbiter.answered(row(0), now, is_swapped=False)
 

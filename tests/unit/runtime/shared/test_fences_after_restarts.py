@@ -1,4 +1,4 @@
-"""Fencing tokens grow across a restart of all nodes, also without a store."""
+"""Fencing tokens grow across a restart of all nodes, also without a store, or with one that was restored."""
 
 from __future__ import annotations
 
@@ -49,9 +49,19 @@ async def test_fences_grow_through_deployments_and_power_cuts() -> None:
     assert fences == sorted(set(fences))
 
 
+def test_fences_count_the_views_since_the_founding_and_not_those_before() -> None:
+    def claim(founded_at: float, first_view: int, view: int) -> int:
+        rules = LockRules(view << 32)
+        rules.begin_at(founded_at, first_view)
+        return rules.claim
+
+    now = 1_800_000_000
+    assert claim(now, 3001, 3001) < claim(now, 3001, 3002) < claim(now + 5, 1, 1)
+
+
 @pytest.mark.parametrize(("year", "is_used"), [(1970, False), (2027, True), (2085, True), (2100, False)])
 def test_a_founding_time_counts_only_if_it_fits(year: int, *, is_used: bool) -> None:
     rules = LockRules(7 << 32)
-    rules.begin_at((year - 1970) * 365.25 * 86_400)
+    rules.begin_at((year - 1970) * 365.25 * 86_400, 1)
     assert (rules.claim > 7) is is_used
     assert rules.claim < 1 << 31

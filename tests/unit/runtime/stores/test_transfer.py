@@ -21,7 +21,7 @@ import pytest
 import redis.asyncio
 from click.testing import CliRunner, Result
 
-from ringcast import DurableActor, Node, NodeConfig, StoreError
+from ringcast import DurableActor, Node, NodeConfig, Seeds, StoreError
 from ringcast.runtime.cli.store import store as commands
 from ringcast.runtime.stores import Claim, Reply, Store, Write, commit, store_at, with_items
 from ringcast.runtime.stores.backup_file import BackupSource, BackupTarget
@@ -194,6 +194,31 @@ async def test_without_an_address_the_default_store_of_the_cluster_is_meant(tmp_
     await succeeds("restore", tmp_path / "file", "--cluster", two)
     async with Node(cluster=two, discovery=[]) as node:
         assert await node.ref(Count, 1).add() == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "redis"])
+async def test_fences_grow_across_each_restore(kind: str, new: New, tmp_path: Path) -> None:
+    fences: list[int] = []
+
+    async def run_node(store: str) -> None:
+        # A node that looks for others follows the row on a server, and founds its generation in another way.
+        address = f"127.0.0.1:{free_port()}"
+        node = Node(listen=address, discovery=[] if kind == "sqlite" else [Seeds([address])], store=store)
+        async with node, node.lock("report", durable=True) as fence:
+            fences.append(fence)
+        await asyncio.sleep(1.5)  # A claim stands for a second of the clock.
+
+    store = await new(kind)
+    await run_node(store)
+    await succeeds("backup", tmp_path / "backup", "--store", store)
+    for _ in range(2):
+        await run_node(store)
+        await run_node(store)
+        store = await new(kind)
+        await succeeds("restore", tmp_path / "backup", "--store", store)
+        await run_node(store)
+    assert fences == sorted(set(fences))
 
 
 async def test_replies_expire_in_redis_as_they_would_have(new: New) -> None:
