@@ -27,7 +27,7 @@ from ..reports.wording import counted
 from ..run import run_on_new_loop
 from ..stores.backup_file import BackupSource
 from .application import loaded_node
-from .options import AS_JSON, Seconds
+from .options import AS_JSON, Seconds, checked_application
 from .progress import ProgressLine
 from .tables import print_line, print_sentence
 from .up import imported
@@ -54,6 +54,7 @@ class CheckFailed(click.ClickException):
     "--node",
     "application",
     metavar="MODULE:NAME",
+    callback=checked_application,
     required=True,
     help="The application's Node, or a function that returns it. It is not started.",
 )

@@ -213,6 +213,16 @@ def checked_address(
     return value
 
 
+def checked_application(context: click.Context, option: click.Parameter, value: str | None) -> str | None:
+    """Refuse an address for ``--node MODULE:NAME``, which other commands take there (a click callback)."""
+    if value is not None and value.rpartition(":")[2].isdecimal():
+        raise click.BadParameter(
+            f"in `ringcast {context.info_name}` it names the application's Node, as in shop:node, "
+            "and not the address of a running node"
+        )
+    return value
+
+
 def _tls(name: str, what: str) -> Option:
     envvar = f"RINGCAST_TLS_{name.upper()}"
     return click.option(f"--tls-{name}", metavar="FILE", envvar=envvar, show_envvar=True, help=what)

@@ -134,6 +134,14 @@ def test_a_wrong_or_overruled_option_is_refused(ran: list[Node], words: str, say
     assert says in result.output
 
 
+@pytest.mark.parametrize("command", ["check", "up"])
+@pytest.mark.parametrize("address", ["127.0.0.1:7400", "localhost:7400", "[::1]:7400"])
+def test_an_address_is_not_taken_for_the_applications_node(command: str, address: str) -> None:
+    result = CliRunner().invoke(cli, [command, "--node", address])
+    assert result.exit_code == 2
+    assert f"in `ringcast {command}` it names the application's Node" in result.output
+
+
 HOOKED = """
 from contextvars import ContextVar
 from ringcast import Node
