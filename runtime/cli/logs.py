@@ -57,14 +57,21 @@ def logs(options: QueryOptions, follow: bool, since: float | None, level: str | 
 
 async def _print_logs(options: QueryOptions, follow: bool, age: float | None, level: int, run_id: str | None) -> int:
     inquiry = options.inquiry()
-    runs = set[str]() if run_id is None else await _ids_of_run(inquiry, run_id, options.timeout)
+    stored_ids = None if run_id is None else await _stored_ids(inquiry, run_id, options.timeout)
+    runs = set[str]() if run_id is None else {run_id, *(stored_ids or ())}
+    is_unknown = stored_ids == set()
     reader = LogReader(inquiry, _notify, level=level, age=age, runs=runs)
     if follow:
         async for rows in reader.follow():
             _print_rows(rows, options)
+            if is_unknown and not rows:
+                _notify(_no_such_run(run_id))
+            is_unknown = False  # It is said once, and the run may yet begin.
     rows = await reader.read()
     _print_rows(rows, options)
-    if not rows and run_id is not None:
+    if not rows and is_unknown:
+        _notify(_no_such_run(run_id))
+    elif not rows and run_id is not None:
         _notify(
             f"found no matching line of the run {run_id}. A node loses its lines when it restarts, as in a deployment, "
             f"so look in that machine's own log. `ringcast runs show {run_id}` prints the stored run."
@@ -72,15 +79,27 @@ async def _print_logs(options: QueryOptions, follow: bool, age: float | None, le
     return 0 if reader.is_complete else 1
 
 
-async def _ids_of_run(inquiry: Inquiry, id: str, seconds: float) -> set[str]:
-    """Return an id, and the other one that a run with an idempotency key has, if the store tells that in time."""
-    ids = {id}
-    with contextlib.suppress(NoAnswerError, TimeoutError):
+async def _stored_ids(inquiry: Inquiry, id: str, seconds: float) -> set[str] | None:
+    """Return the ids of the runs that have this one; with an idempotency key, a run has two.
+
+    Return None if the cluster cannot tell that in time.
+    """
+    search = RunSearch(inquiry)
+    try:
         async with asyncio.timeout(seconds):
-            search = RunSearch(inquiry)
-            for found in await search.all_with_id(await search.hosts(None), id):
-                ids |= {found["id"], found["unique_id"]}
-    return ids
+            found = await search.all_with_id(await search.hosts(None), id)
+    except NoAnswerError, TimeoutError:
+        return None
+    if not found and search.unsearched:
+        return None
+    return {row[name] for row in found for name in ("id", "unique_id")}
+
+
+def _no_such_run(id: str | None) -> str:
+    return (
+        f"there is no run {id!r:.100}, or it is not kept any more. "
+        "--run takes a whole id, as `ringcast runs list` prints it."
+    )
 
 
 def _notify(text: str) -> None:

@@ -50,11 +50,16 @@ class PrintedLines:
             self._cancel_timer()
             self._keep(whole)
         if len(self._unfinished) >= TEXT_MAX:
-            self.finish()
+            self._break_line()
         elif self._unfinished and self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(UNFINISHED_SECONDS, self.finish)
+            self._timer = asyncio.get_running_loop().call_later(UNFINISHED_SECONDS, self._break_line)
 
     def finish(self) -> None:
+        """Keep all that is left, so that not even a part of a character goes to the next job."""
+        self._unfinished += self._decoder.decode(b"", final=True)
+        self._break_line()
+
+    def _break_line(self) -> None:
         """Keep the unfinished line as it is."""
         if self._unfinished:
             self._cancel_timer()

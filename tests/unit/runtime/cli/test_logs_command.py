@@ -86,6 +86,10 @@ def talk(kind: str) -> None:
         case "crash":
             print("last words")
             os._exit(3)
+        case "half a character":
+            os.write(1, "2 €".encode()[:-1])
+        case "silent":
+            pass
         case "huge":
             print("x" * 200_000)
         case "flood":
@@ -238,10 +242,25 @@ async def test_tasks_and_isolated_objects_are_shown_once_on_their_own_host(lab: 
 
 
 async def test_a_run_without_lines_is_explained(lab: Place, capsys: pytest.CaptureFixture[str]) -> None:
-    assert await logs(lab, "--run", "earlier") == ""
+    id = await run_job(lab, talk, "silent")
+    assert await logs(lab, "--run", id) == ""
     said = capsys.readouterr().err
     assert "loses its lines when it restarts" in said
-    assert "`ringcast runs show earlier`" in said
+    assert f"`ringcast runs show {id}`" in said
+
+
+async def test_the_start_of_an_id_is_no_run(lab: Place, capsys: pytest.CaptureFixture[str]) -> None:
+    start = (await run_job(lab, talk, "hello"))[:8]
+    assert await logs(lab, "--run", start) == ""
+    said = capsys.readouterr().err
+    assert f"there is no run '{start}'" in said
+    assert "--run takes a whole id" in said
+    assert "restarts" not in said
+
+
+async def test_half_a_character_does_not_go_to_the_next_job(lab: Place) -> None:
+    assert await lines_of_job(lab, "half a character") == [("info", "2 \\xe2\\x82")]
+    assert await lines_of_job(lab, "next") == [("info", "next")]
 
 
 async def test_erasing_a_job_removes_its_lines(lab: Place) -> None:
