@@ -352,3 +352,15 @@ async def test_writes_whose_answers_are_lost_take_effect_once() -> None:
         await c.leave(1)
         await c.start(1)
         assert await hub.run(read_all) == [list(range(40))] * len(KEYS)
+
+
+@simulated(limit=400)
+async def test_a_commit_that_fails_names_the_machine_that_has_the_store() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub = await lab(c, 1, hosts=[])
+        tally = c.node(1).ref(Tally, 0)
+        await tally.add(1)
+        await c.degrade_store(unanswered=1)
+        with pytest.raises(StoreError, match=f"on node {hub.id}"):
+            await tally.add(2)
+        await c.heal_store()

@@ -94,7 +94,7 @@ class BorrowedStore:
     def _written(self, write: Write, fields: tuple[str, str]) -> Written:
         outcome, why = fields
         if outcome != Outcome.COMMITTED.value:
-            return Written(Outcome(outcome), why)
+            return Written(Outcome(outcome), why and f"on {self.lenders.last_name}, {why}")
         self.line.last_write = write.id, write.ver + 1
         return COMMITTED
 
