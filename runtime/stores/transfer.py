@@ -37,6 +37,7 @@ __all__ = [
     "Progress",
     "Record",
     "RecordTally",
+    "StoreNeverOpened",
     "Table",
     "Target",
     "TransferSource",
@@ -224,9 +225,14 @@ def refusal(name: str, why: str) -> StoreError:
     return StoreError(f"{name} {why}", certainty=NOT_SENT)
 
 
-def no_store(name: str) -> StoreError:
+class StoreNeverOpened(StoreError):
+    """No node has ever opened a source."""
+
+
+def no_store(name: str) -> StoreNeverOpened:
     """Return the error for a source that no node has ever opened."""
-    return refusal(name, "holds no ringcast store: give the address that the nodes use")
+    what = f"{name} holds no ringcast store: give the address that the nodes use"
+    return StoreNeverOpened(what, certainty=NOT_SENT)
 
 
 def not_empty(name: str, remedy: str) -> StoreError:

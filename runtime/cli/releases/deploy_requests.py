@@ -169,6 +169,7 @@ class DeployRequests:
                     "allow": request["allow"],
                     "elsewhere": self._classes_elsewhere(),
                     "lender": self._lender(),
+                    "has_store": bool(worker.node._parts.store.store_id),
                 }
             report = await worker.rehearse(order, request["limit"])
         except (RingcastError, OSError) as error:

@@ -5,7 +5,8 @@
     current           the latest release with which a worker has started
     NAME.restart      what a worker that restarts passes to its next process
 
-Everything is synced before it gets its name, so a power cut leaves no part of a release.
+A release counts only once it has its archive, which is written last, so a power cut leaves no part of one. Files that
+the application has written beside its modules are never removed.
 """
 
 from __future__ import annotations
@@ -106,6 +107,7 @@ class CodeFolder:
         digest = digest_of(packed)
         with self._alone():
             if not self._is_whole(digest):
+                self._archive_path(digest).unlink(missing_ok=True)
                 self._unpack(archive, self._path / digest)
                 self._write(self._archive_path(digest), packed)
             self._hold(digest)
@@ -115,18 +117,15 @@ class CodeFolder:
         return self._archive_path(digest).is_file() and (self._path / digest).is_dir()
 
     def _unpack(self, archive: ReleaseArchive, root: Path) -> None:
-        unfinished = self._path / "unpacking"
-        for leftover in (unfinished, root):
-            shutil.rmtree(leftover, ignore_errors=True)
-        unfinished.mkdir()
+        root.mkdir(exist_ok=True)
+        files.flush_folder(self._path)
         for name, module in archive.modules.items():
-            relative = name.replace(".", "/") + ("/__init__.py" if module.is_package else ".py")
-            path = unfinished / relative
+            relative = _file_of(name, module)
+            path = root / relative
             path.parent.mkdir(parents=True, exist_ok=True)
             _write_synced(path, self._content_of(module, relative))
-        for folder, _, _ in os.walk(unfinished):
-            files.flush_folder(Path(folder))
-        files.replace(unfinished, root)
+        for folder in _folders_of(archive):
+            files.flush_folder(root / folder)
 
     def _content_of(self, module: ModuleSource, relative: str) -> bytes:
         """Return a module's source, or a stand-in if the sender or this machine has marked its copy as local."""
@@ -152,6 +151,10 @@ class CodeFolder:
         sys.path.insert(0, str(self._path / digest))
         return ReleaseArchive.unpacked(self.packed(digest)).entry_modules
 
+    def is_in_release(self, path: Path, digest: str) -> bool:
+        """Return whether a path lies among a release's modules."""
+        return path.resolve().is_relative_to((self._path / digest).resolve())
+
     def current(self) -> CodeRelease | None:
         """Return the latest release with which a worker has started."""
         try:
@@ -175,8 +178,20 @@ class CodeFolder:
         kept = kept | {note.target.partition(" ")[0] for _, note in self._notes()}
         for path in self._path.glob("*.archive"):
             if re.fullmatch(DIGEST, path.stem) and path.stem not in kept and not _is_held(path):
-                files.remove(path)
-                shutil.rmtree(self._path / path.stem, ignore_errors=True)
+                self._remove(path.stem)
+
+    def _remove(self, digest: str) -> None:
+        """Remove a release's modules, and the folders that this leaves empty."""
+        archive = ReleaseArchive.unpacked(self.packed(digest))
+        files.remove(self._archive_path(digest))
+        root = self._path / digest
+        for name, module in archive.modules.items():
+            with contextlib.suppress(OSError):
+                files.remove(root / _file_of(name, module))
+        for folder in _folders_of(archive):
+            shutil.rmtree(root / folder / "__pycache__", ignore_errors=True)
+            with contextlib.suppress(OSError):
+                (root / folder).rmdir()
 
     def close(self) -> None:
         """Let go of all releases."""
@@ -206,6 +221,16 @@ class CodeFolder:
         _write_synced(unfinished, content)
         files.replace(unfinished, path)
         files.flush_folder(self._path)
+
+
+def _file_of(name: str, module: ModuleSource) -> str:
+    return name.replace(".", "/") + ("/__init__.py" if module.is_package else ".py")
+
+
+def _folders_of(archive: ReleaseArchive) -> list[Path]:
+    """Return the relative paths of a release's folders, each before its parent."""
+    folders = {folder for name, module in archive.modules.items() for folder in Path(_file_of(name, module)).parents}
+    return sorted(folders, reverse=True)
 
 
 def _write_synced(path: Path, content: bytes) -> None:

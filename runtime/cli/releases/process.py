@@ -14,6 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -21,6 +22,7 @@ import click
 from ringcast.errors import ConfigError
 from ringcast.system.restarts import replace_process
 
+from ...stores.address import StoreKind, file_of, kind_of
 from ..environment import original_environment
 from ..options import raised_as
 from ..systemd import Systemd
@@ -100,4 +102,19 @@ def _load(settings: Up, folder: CodeFolder, digest: str | None) -> tuple[Node, l
     if digest is None:
         return load_application(replace(settings, application=None, supervise=()))
     look_here_first()  # now, so that the release comes before it
-    return load_application(replace(settings, modules=folder.activate(digest)))
+    node, supervisors = load_application(replace(settings, modules=folder.activate(digest)))
+    _require_lasting_paths(node, folder, digest)
+    return node, supervisors
+
+
+def _require_lasting_paths(node: Node, folder: CodeFolder, digest: str) -> None:
+    """Raise `ConfigError` if a node keeps its data beside its modules, where the next release would not find it."""
+    options = node._options
+    store: str = getattr(options.store, "name", "")
+    paths = {"store": file_of(store) if kind_of(store) is StoreKind.SQLITE else None, "data_dir": options.data_dir}
+    for option, path in paths.items():
+        if path is not None and folder.is_in_release(Path(path), digest):
+            raise ConfigError(
+                f"its {option} is {path}, in the release's own folder, so each deployment would begin with an empty "
+                "one: give a path that does not depend on __file__"
+            )

@@ -14,6 +14,7 @@ from ...check.report import CheckReport
 from ...check.sources import source_of
 from ...node.default_store import DefaultStore
 from ...run import run_on_new_loop
+from ...stores.transfer import StoreNeverOpened
 from ..check import PATIENCE, check_source, failing_check, print_report
 from .lent_source import LentSource
 
@@ -22,7 +23,9 @@ if TYPE_CHECKING:
     from ...stores.transfer import TransferSource
 
 
-def check_store(node: Node, allow: Sequence[str], elsewhere: Sequence[str], lender: Mapping[str, str] | None) -> str:
+def check_store(
+    node: Node, allow: Sequence[str], elsewhere: Sequence[str], lender: Mapping[str, str] | None, has_store: bool
+) -> str:
     """Return the report of a check without findings, or else raise `ConfigError` with it.
 
     Args:
@@ -30,6 +33,7 @@ def check_store(node: Node, allow: Sequence[str], elsewhere: Sequence[str], lend
         allow: The names of ``--allow``.
         elsewhere: The classes that other members than the workers host. The release need not have them.
         lender: The member whose store the worker borrows; see `LentSource`.
+        has_store: Whether the worker uses a store now. If not, the release may name one that does not exist yet.
     """
     try:
         source = _own_source(node) if lender is None else LentSource(node._options.trust, lender)
@@ -40,7 +44,12 @@ def check_store(node: Node, allow: Sequence[str], elsewhere: Sequence[str], lend
 
     report = CheckReport(allowed_names=[*allow, *(name for name in elsewhere if imported_type(name) is None)])
     with failing_check():
-        run_on_new_loop(check_source(node, source, report, patience=PATIENCE, is_own=True, is_for_all_nodes=True))
+        try:
+            run_on_new_loop(check_source(node, source, report, patience=PATIENCE, is_own=True, is_for_all_nodes=True))
+        except StoreNeverOpened:
+            if has_store:
+                raise
+            return f"Nothing was checked, because {source.name} is new."
     with contextlib.redirect_stdout(io.StringIO()) as printed:
         print_report(report, source.name)
     if report.exit_code:

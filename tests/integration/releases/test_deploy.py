@@ -342,6 +342,17 @@ def test_with_workers_a_node_of_the_release_and_a_supervisor(site: Site) -> None
     assert "a worker has ended" not in worker.log
 
 
+def test_the_first_release_may_name_a_new_store_but_a_later_one_not(site: Site) -> None:
+    worker = site.worker("a", "--node", "main:node")
+    main = "import app, ringcast\nnode = ringcast.Node(store='sqlite:///{}.db')"
+    site.edit(main=main.format("lab"))
+    site.ringcast("deploy", "main")
+    assert (worker.home / "lab.db").exists()
+
+    site.edit(main=main.format("misspelt"))
+    assert "misspelt.db holds no ringcast store" in site.ringcast("deploy", "main", code=1)
+
+
 def test_a_thread_of_the_application_does_not_keep_a_worker_from_restarting(site: Site) -> None:
     site.worker("a")
     thread = "if 'MACHINE' in os.environ: threading.Thread(target=time.sleep, args=[600]).start()"

@@ -57,6 +57,20 @@ def test_what_cannot_be_sent_is_refused(name: str, said: str) -> None:
         collect([name])
 
 
+@pytest.mark.usefixtures("folder")
+@pytest.mark.parametrize("library", ["json", "missing_library"])
+def test_a_release_has_the_modules_that_an_import_looks_for(library: str) -> None:
+    search = f"""
+import importlib, pkgutil, {library}
+for found in pkgutil.walk_packages(__path__, "shelf."):
+    importlib.import_module(found.name)
+"""
+    write(**{"shelf/__init__": search, "shelf/jobs/__init__": "", "shelf/jobs/mail": "import shelf_smtp"})
+    write(shelf_smtp="", shelf_unused="")
+    names = {name for name in collect(["shelf"]).modules if name.startswith("shelf")}
+    assert names == {"shelf", "shelf.jobs", "shelf.jobs.mail", "shelf_smtp"}
+
+
 def test_the_size_is_limited() -> None:
     packed(bytes(SIZE_MAX - 100))
     with pytest.raises(ConfigError, match="may have 16 MiB"):
@@ -107,6 +121,22 @@ def test_only_unused_releases_are_removed_and_only_once_one_is_settled(folder: C
     assert {path.stem for path in Path("code").glob("*.archive")} == {running, awaited, new, "notes"}
     assert not Path("code", unused).exists()
     assert folder.current() == CodeRelease(2, new, is_settled=True)
+
+
+def test_files_that_the_application_has_written_outlast_their_release(folder: CodeFolder) -> None:
+    modules = {"shelf.jobs.mail": ModuleSource(False, b""), "shelf.store": ModuleSource(True, b"")}
+    earlier = ReleaseArchive(("shelf.store",), modules).packed()
+    root = Path("code", folder.install(earlier))
+    (root / "shelf/jobs/__pycache__").mkdir()
+    (root / "shelf/jobs/__pycache__/mail.pyc").touch()
+    results = root / "shelf/store/results.csv"
+    results.write_text("1,2")
+
+    folder.set_current(CodeRelease(2, folder.install(packed(b"")), is_settled=True))
+    assert set(root.rglob("*")) == {root / "shelf", results.parent, results}
+    folder.install(earlier)
+    assert (root / "shelf/jobs/mail.py").exists()
+    assert results.read_text() == "1,2"
 
 
 def test_a_note_is_taken_once(folder: CodeFolder) -> None:

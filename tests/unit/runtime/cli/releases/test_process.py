@@ -79,12 +79,19 @@ OWN_NODE = "from ringcast import Node, NodeConfig\nnode = Node({})"
         (OWN_NODE.format("cluster='other'"), ["--node", "shelf:node"], "belongs to cluster 'other'"),
         (OWN_NODE.format("config=NodeConfig(pickle=False)"), ["--node", "shelf:node"], "pickle=False forbids"),
         (OWN_NODE.format("store='memory:'"), ["--node", "shelf:node"], "cannot be read from outside"),
+        (OWN_NODE.format("store=f'sqlite:///{__file__}.db'"), ["--node", "shelf:node"], "release's own folder"),
+        (OWN_NODE.format("data_dir=f'{__file__}.data'"), ["--node", "shelf:node"], "release's own folder"),
+        (OWN_NODE.format("store='sqlite:///code/lab.db', data_dir='data'"), ["--node", "shelf:node"], "lab.db is new"),
     ],
 )
 def test_a_rehearsal_does_what_a_start_would(folder: CodeFolder, source: str, options: list[str], said: str) -> None:
     cluster = os.environ.get("RINGCAST_CLUSTER", "default")
     order = {"digest": install(folder, source), "cluster": cluster, "result": "result"}
-    up("--rehearse", *options, order=order | {"check": {"allow": [], "elsewhere": [], "lender": None}})
+    up(
+        "--rehearse",
+        *options,
+        order=order | {"check": {"allow": [], "elsewhere": [], "lender": None, "has_store": False}},
+    )
     assert said in Path("result").read_text()
 
 
