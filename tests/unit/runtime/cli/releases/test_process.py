@@ -27,7 +27,7 @@ from ringcast.system.restarts import CAN_REPLACE_PROCESS
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CodeFolder]:
     """Keep the command from ending or replacing the test's process."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setenv("RINGCAST_TEST_DATA", str(tmp_path / "data"))  # without the default store of other tests
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))  # without the default store of other tests
     monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(process, "_unless_ended_soon", lambda end: None)
     monkeypatch.setattr(atexit, "register", lambda function: None)
