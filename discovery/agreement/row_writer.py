@@ -143,7 +143,7 @@ class ClusterRowWriter:
 
     def _found(self, me: Member, new_generation: Callable[[int, float], str], now: float) -> RowRequest:
         """Return the swap that starts a generation with this node as its only member (rules "Found", "Count on")."""
-        number = first_number(self._watch.highest)
+        number = first_number(self._watch.highest or self._founding.highest)
         first_view = View(new_generation(number, now), number, (me,))
         return RowRequest(RowPurpose.FOUND, self._row_for(first_view))
 

@@ -79,14 +79,15 @@ def decode_row(data: bytes | None, keys: Sequence[bytes]) -> ClusterRowContents 
         )
 
 
-def counted_on(data: bytes | None) -> tuple[int, bytes]:
-    """Reserve view numbers for a node that does not use the row otherwise.
+def counted_on(data: bytes | None, start: int = 0) -> tuple[int, bytes]:
+    """Reserve view numbers for a node that does not use the row otherwise. A row without a count has `start`.
 
     Returns:
         The highest view number so far, and the row that records the reservation and is otherwise the same.
     """
     stored = {} if data is None else _load(data)
-    return _highest(stored), _dump(stored | {"highest": first_number(_highest(stored))})
+    highest = _highest(stored) or start
+    return highest, _dump(stored | {"highest": first_number(highest)})
 
 
 def _guest_of(value: object) -> Guest:

@@ -99,8 +99,10 @@ class RowRequests:
                 await self._register.close()
 
 
-async def count_on(register: Register) -> int:
+async def count_on(register: Register, start: int) -> int:
     """Reserve view numbers for a node that does not use the row otherwise, and return the highest one before them.
+
+    That is `start` if the row has no count yet.
 
     Raises:
         StoreError: If the store does not answer.
@@ -108,7 +110,7 @@ async def count_on(register: Register) -> int:
     is_swapped = False
     found = None
     while True:
-        highest, new = counted_on(found)
+        highest, new = counted_on(found, start)
         is_swapped, found = await register.swap(found, new)
         if is_swapped:
             return highest

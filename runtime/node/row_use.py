@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import time
 
 from ringcast.errors import ConfigError, StoreError
 from ringcast.logger import get_logger
@@ -21,6 +22,8 @@ from ...discovery.storage.cluster_row import TIMEOUT, RowUse
 from ..config import NodeConfig
 from ..durable.access.node_store import NodeStore
 from ..durable.access.store_user import BY_NAME, NOBODY
+from ..stores.epochs import is_copy
+from ..stores.fresh_counts import least_view_number
 from ..stores.registers import RowRegister
 from .options import Options
 from .store_option import refuse_shared_store
@@ -77,11 +80,12 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
         if not options.has_store:
             return RowUse()
         store = await node_store.opened()
+        start = _start_of_count(node_store)
         if hasattr(store, "cluster_register"):
-            return RowUse(getattr(store, "cluster_register")(options.cluster), timeout, classes=classes)  # noqa: B009
+            return RowUse(getattr(store, "cluster_register")(options.cluster), timeout, start, classes=classes)  # noqa: B009
 
         # A custom store without a register keeps the cluster's row among those of the actors.
-        return RowUse(RowRegister(store, options.cluster, asyncio.get_running_loop()), timeout, classes=classes)
+        return RowUse(RowRegister(store, options.cluster, asyncio.get_running_loop()), timeout, start, classes=classes)
 
     if options.split_brain == "continue":
         refuse_shared_store(node_store.if_open, options.cluster)  # one that a function has made is known only now
@@ -90,22 +94,28 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
         return RowUse()
 
     register = make_register(options.cluster)
+    start = _start_of_count(node_store)
     user = options.describe(options.trust)
     if register.is_on_server and user.looks != NOBODY and not user.is_shared:
-        return RowUse(register, timeout, has_named_peers=user.looks == BY_NAME, classes=classes)
+        return RowUse(register, timeout, start, has_named_peers=user.looks == BY_NAME, classes=classes)
 
     # The row decides nothing here. It only keeps view numbers, and so epochs, from starting over.
     from ...discovery.storage.row_requests import count_on  # imported late, like the rest of the membership
 
     try:
         async with asyncio.timeout(options.config.store_timeout):
-            return RowUse(highest=await count_on(register))
+            return RowUse(highest=await count_on(register, start))
     except (StoreError, TimeoutError) as error:
         what = "the store did not say how high epochs have been, so those of plain actors may be lower than before"
         get_logger("ringcast").warning(what, node=options.trust.node_id, error=str(error) or "no answer")
         return RowUse()
     finally:
         await register.close()
+
+
+def _start_of_count(node_store: NodeStore) -> int:
+    """Return the view number to count on from if the open store has none. A copy has lost that of its source."""
+    return least_view_number(time.time()) if is_copy(node_store.store_id or "") else 0
 
 
 def _takeover_after(config: NodeConfig, profile: Profile) -> float:

@@ -10,19 +10,23 @@ import os
 import re
 import uuid
 
-__all__ = ["epoch_of", "id_of_copy"]
+__all__ = ["epoch_of", "id_of_copy", "is_copy"]
 
-_RESTORED = re.compile(r"r([0-9a-f]{12})[0-9a-f]{19}")
+_COPY = re.compile(r"r([0-9a-f]{12})[0-9a-f]{19}")
 
 
 def epoch_of(store_id: str) -> int:
     """Return the epoch of the store with this id, a number of 48 bits."""
-    match = _RESTORED.fullmatch(store_id)
+    match = _COPY.fullmatch(store_id)
     return 0 if match is None else int(match[1], 16)
 
 
 def id_of_copy(source_id: str | None) -> str:
     """Return a new id for a copy of a store, which continues its epoch. None stands for a backup, which begins one."""
     epoch = int.from_bytes(os.urandom(6)) if source_id is None else epoch_of(source_id)
-    unique = uuid.uuid4().hex
-    return f"r{epoch:012x}{unique[-19:]}" if epoch else unique
+    return f"r{epoch:012x}{uuid.uuid4().hex[-19:]}"
+
+
+def is_copy(store_id: str) -> bool:
+    """Return whether the store with this id was filled from a backup or from another store."""
+    return _COPY.fullmatch(store_id) is not None

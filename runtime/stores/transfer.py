@@ -5,7 +5,8 @@ particular order. A `TransferSource` reads them from one snapshot. A `Target` is
 record, and nodes refuse it in that state. When all records are written they are read back, and only if their
 `RecordTally` equals the source's is the mark removed.
 
-Registers are left out, because what they say is true only of the nodes that run on the source.
+Registers are left out, because what they say is true only of the nodes that run on the source. A restore raises the
+versions of the rows; see `fresh_counts`.
 
 A copy gets a new store id. It parts from its source with the first write, so nodes on the one must not form a cluster
 with nodes on the other, and a node that had the target open before must not go on writing.
@@ -18,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing
 from hashlib import blake2b
@@ -28,6 +30,8 @@ import msgpack
 from ringcast.errors import NOT_SENT, StoreError
 
 from .epochs import id_of_copy
+from .fresh_counts import least_version
+from .interfaces import FLOOR
 from .registers import ROW_PREFIX
 
 __all__ = [
@@ -175,8 +179,13 @@ async def transfer(source: TransferSource, target: Target, progress: Progress) -
     async with aclosing(source), aclosing(target):
         await source.open()
         await target.begin()
-        async with aclosing(_without_registers(source)) as batches:
+        records = _without_registers(source)
+        if source.store_id is None:
+            records = _with_versions_from(least_version(time.time()), records)
+        has_floor = False
+        async with aclosing(records) as batches:
             async for batch in batches:
+                has_floor = has_floor or _has_floor(batch)
                 await target.write(batch)
                 copied.add(batch)
                 progress("copying", copied)
@@ -194,6 +203,8 @@ async def transfer(source: TransferSource, target: Target, progress: Progress) -
             )
         has_changed = await source.has_changed()
         await target.finish(id_of_copy(source.store_id))
+    if has_floor:
+        copied.counts["rows"] -= 1  # A restore may add it, and should report as many rows as its backup did.
     return copied, has_changed
 
 
@@ -202,6 +213,24 @@ async def _without_registers(end: TransferSource | Target) -> AsyncGenerator[Bat
         async for table, records in batches:
             if kept := [record for record in records if not record[0].startswith(ROW_PREFIX)]:
                 yield Batch(table, kept)
+
+
+async def _with_versions_from(least: int, batches: AsyncGenerator[Batch]) -> AsyncGenerator[Batch]:
+    """Raise the version of each row to `least`, and by `FLOOR` that of the rows which were made after the backup."""
+    has_floor = False
+    async with aclosing(batches):
+        async for batch in batches:
+            has_floor = has_floor or _has_floor(batch)
+            if batch.table is Table.ROWS:
+                yield Batch(Table.ROWS, [(id, max(ver, least), *rest) for id, ver, *rest in batch.records])
+            else:
+                yield batch
+    if not has_floor:
+        yield Batch(Table.ROWS, [(FLOOR, least, "", 0, "", None, 0, None, None)])
+
+
+def _has_floor(batch: Batch) -> bool:
+    return batch.table is Table.ROWS and any(record[0] == FLOOR for record in batch.records)
 
 
 def in_batches(table: Table, records: Iterable[Record]) -> Iterator[Batch]:

@@ -26,8 +26,8 @@ _BUSY = 10.0
 _CACHE_KIB = 32 << 10
 """The target's page cache. Records from a server come unsorted, and touch pages all over the file."""
 
-_VERSIONS = "SELECT sum(ver) || ' ' || count(*) FROM ringcast_state"
-"""Changes with every claim, write and removal."""
+_VERSIONS = "SELECT sum(ver & 0xFFFFFFFF) || ' ' || count(*) FROM ringcast_state"
+"""Changes with every claim, write and removal. The whole versions of a restored store could overflow the sum."""
 
 
 class SQLiteTransfer:

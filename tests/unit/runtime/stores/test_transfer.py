@@ -14,17 +14,19 @@ import time
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import asyncpg
 import pytest
 import redis.asyncio
 from click.testing import CliRunner, Result
 
-from ringcast import DurableActor, Node, NodeConfig, Seeds, StoreError
+from ringcast import Actor, DurableActor, Node, NodeConfig, Seeds, StoreError
 from ringcast.runtime.cli.store import store as commands
 from ringcast.runtime.stores import Claim, Reply, Store, Write, commit, store_at, with_items
 from ringcast.runtime.stores.backup_file import BackupSource, BackupTarget
+from ringcast.runtime.stores.fresh_counts import least_version, least_view_number
+from ringcast.runtime.stores.interfaces import RemovingStore
 from ringcast.runtime.stores.postgresql.transfer import PostgreSQLTransfer
 from ringcast.runtime.stores.redis.transfer import RedisTransfer
 from ringcast.runtime.stores.sqlite.transfer import SQLiteTransfer
@@ -53,6 +55,14 @@ class Count(DurableActor[int], name="transfer.Count"):
     async def add(self) -> int:
         self.state += 1
         return self.state
+
+    async def epoch(self) -> int:
+        return self.context.epoch
+
+
+class Plain(Actor, name="transfer.Plain"):
+    async def epoch(self) -> int:
+        return self.context.epoch
 
 
 @pytest.fixture
@@ -143,7 +153,7 @@ async def records(source: TransferSource) -> set[Record]:
         return {record async for batch in source.read() for record in batch.records}
 
 
-async def require_filled(address: str) -> None:
+async def require_filled(address: str, *, is_restored: bool = False) -> None:
     """Check through the store's own interface that it holds what `filled` has written."""
     async with opened(address) as store:
         assert await store.due(LATER, None, 10) == [(0.0, "empty"), (1234.000001, ODD)]
@@ -152,10 +162,13 @@ async def require_filled(address: str) -> None:
         assert await with_items(store).find_items("large", ["one", "two"]) == {"one": b"1"}
         assert await store.claim(Claim(ODD, "lineage", 6, "an older view")) is None
         expected = {ODD: (5, 3, b"\0\xfe"), "empty": (3, 3, b""), "large": (3, 3, bytes(100_000))}
-        for id, row in {**expected, "deleted": (3, 3, None), "claimed": (2, 0, None)}.items():
+        floor = await store.claim(Claim("missing", "other", 1, "node"))
+        assert floor is not None
+        assert (floor.ver > 1) is is_restored
+        for id, (ver, *rest) in {**expected, "deleted": (3, 3, None), "claimed": (2, 0, None)}.items():
             claimed = await store.claim(Claim(id, "other", 1, "node"))
             assert claimed is not None
-            assert (claimed.ver, claimed.schema, claimed.payload) == row
+            assert (claimed.ver, claimed.schema, claimed.payload) == (max(ver, floor.ver), *rest)
         await save(store, ODD, b"", replies=(Reply("c", b"", LATER),), keep=2)  # which reply is the oldest?
         assert [await store.reply(ODD, key, time.time()) for key in ("a:ü", "b")] == [None, b""]
 
@@ -180,10 +193,10 @@ async def test_a_backup_is_private_and_restores_to_another_kind(
     result = await run("backup", file, RINGCAST_STORE=source)
     assert f"to {file} and verified it" in result.stdout
     assert {line.split()[0] for line in result.stderr.splitlines()} == {"copying", "verifying"}
-    await succeeds("restore", file, "--store", target)
+    assert (await succeeds("restore", file, "--store", target))["rows"] == 5
     for private in (file, *([file_of(target)] * (kind == "sqlite"))):
         assert stat.S_IMODE(private.stat().st_mode) == 0o600
-    await require_filled(target)
+    await require_filled(target, is_restored=True)
 
 
 async def test_without_an_address_the_default_store_of_the_cluster_is_meant(tmp_path: Path) -> None:
@@ -196,16 +209,59 @@ async def test_without_an_address_the_default_store_of_the_cluster_is_meant(tmp_
         assert await node.ref(Count, 1).add() == 2
 
 
+def lone_node(store: str) -> Node:
+    """On a server, it looks for others. So it follows the cluster's row, and founds its generation in another way."""
+    address = f"127.0.0.1:{free_port()}"
+    return Node(listen=address, discovery=[] if store.startswith("sqlite") else [Seeds([address])], store=store)
+
+
+@pytest.mark.parametrize("kind", ["sqlite", *(pytest.param(one, marks=pytest.mark.slow) for one in KINDS[1:])])
+async def test_epochs_grow_across_a_restore_and_a_copy(kind: str, new: New, tmp_path: Path) -> None:
+    async def epochs(store: str) -> list[int]:
+        async with lone_node(store) as node:
+            refs = node.ref(Plain, 1), node.ref(Count, "in the backup"), node.ref(Count, "made after it")
+            return [await ref.epoch() for ref in refs]
+
+    store, restored, copy = await new(kind), await new(kind), await new(kind)
+    async with lone_node(store) as node:
+        await node.ref(Count, "in the backup").add()
+    await succeeds("backup", tmp_path / "backup", "--store", store)
+    before = await epochs(store)
+    await succeeds("restore", tmp_path / "backup", "--store", restored)
+    await succeeds("copy", store, copy)
+    for target in (restored, copy):
+        assert [later > earlier for earlier, later in zip(before, await epochs(target), strict=True)] == [True] * 3
+
+
+async def test_a_restore_raises_the_floor_that_its_backup_has(new: New, tmp_path: Path) -> None:
+    source, target = await new("sqlite"), await new("sqlite")
+    async with opened(source) as store:
+        await save(store, "removed", None)
+        assert await cast("RemovingStore", store).remove_rows([("removed", 2)]) == ["removed"]
+    await succeeds("backup", tmp_path / "backup", "--store", source)
+    least = least_version(time.time())
+    await succeeds("restore", tmp_path / "backup", "--store", target)
+    async with opened(target) as store:
+        claimed = await store.claim(Claim("removed", "other", 1, "node"))
+        assert claimed is not None
+        assert claimed.ver > least
+
+
+@pytest.mark.parametrize(("year", "is_used"), [(1970, False), (2027, True), (2085, True), (2100, False)])
+def test_counts_begin_at_the_clock_only_if_it_fits(year: int, *, is_used: bool) -> None:
+    now = (year - 1970) * 365.25 * 86_400
+    assert (least_view_number(now) > 0, least_version(now) > 0) == (is_used, is_used)
+    assert least_view_number(now) < 1 << 31
+    assert least_version(now) < 1 << 46  # The number of a sent message has 17 more bits.
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "redis"])
+@pytest.mark.parametrize("kind", KINDS)
 async def test_fences_grow_across_each_restore(kind: str, new: New, tmp_path: Path) -> None:
     fences: list[int] = []
 
     async def run_node(store: str) -> None:
-        # A node that looks for others follows the row on a server, and founds its generation in another way.
-        address = f"127.0.0.1:{free_port()}"
-        node = Node(listen=address, discovery=[] if kind == "sqlite" else [Seeds([address])], store=store)
-        async with node, node.lock("report", durable=True) as fence:
+        async with lone_node(store) as node, node.lock("report", durable=True) as fence:
             fences.append(fence)
         await asyncio.sleep(1.5)  # A claim stands for a second of the clock.
 
