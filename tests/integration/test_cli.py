@@ -81,8 +81,10 @@ async def test_a_running_cluster_can_be_looked_at(shop: Shop) -> None:
     assert set(by_id) == {ready["node"], node.id}
     assert by_id[ready["node"]] | {"view": None, "stats": None, "secret": None, "versions": None} == {
         "id": ready["node"],
+        "host": socket.gethostname(),
         "address": ready["address"],
         "leaving": False,
+        "release": None,
         "answers": True,
         "cluster": shop.cluster,
         "pid": up.process.pid,

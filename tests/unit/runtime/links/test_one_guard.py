@@ -155,6 +155,7 @@ RPC_METHODS = {
     "forget_lines": "for full members only, after an erasure: see cli/test_logs_command.py",
     "date": NO_DATA,
     "expect_enqueued": NO_DATA,
+    "has_last_saves": NO_DATA,
     "senders": NO_DATA,
     "indexes": NO_DATA,
     "wake_parent": NO_DATA,
