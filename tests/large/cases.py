@@ -100,7 +100,7 @@ def actors(operator: Operator) -> None:
 
 @case("logs")
 def logs(operator: Operator) -> None:
-    assert operator.text("logs", lines=math.inf)
+    assert "a renderer has started" in operator.text("logs", lines=math.inf)
     assert not operator.text("logs --since 0s --level critical")
 
 
