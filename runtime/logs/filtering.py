@@ -30,7 +30,7 @@ _CONTAINERS = (list, dict, set, deque)
 
 
 class Verdicts:
-    """What the handlers have made of one record.
+    """Which of the application's `logging` handlers have written one log record, and which have rejected it.
 
     Attributes:
         takers: The handlers that write it, each with the record as it has got it.
@@ -76,7 +76,8 @@ class Verdicts:
 
     def has_objection(self) -> bool:
         """Return whether a filter has rejected the record for its content."""
-        name, level = self.record.name, self.record.levelno
+        name = self.record.name
+        level = self.record.levelno
         return self._is_dropped or any(
             _objects_to_content(handler, tuple(map(id, handler.filters)), name, level) for handler in self.rejecters
         )
