@@ -20,7 +20,7 @@ class Isolated[T](ABC):
     async def call[**P, R](self, function: Callable[Concatenate[T, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run ``function(the_object, *args, **kwargs)`` in the process, and return its result or raise its exception.
 
-        For an abstract or protocol method without an implementation, the object's own method runs instead.
+        For a method, the object's own of that name runs: ``call(Driver.read)`` does what ``driver.read()`` does.
 
         If the caller is cancelled, a call that has begun still runs to its end, and the next one waits for it.
 

@@ -24,7 +24,7 @@ from ..packing.functions import is_script
 from ..packing.packer import Packer
 from ..payloads import Payload, handles_in
 from ..pool import EXIT_SECONDS, WorkerPool
-from .requests import PROGRESS, RAISED, RETURNED, UNNUMBERED, PackedCall, Reply, RequestHandler, load
+from .requests import PROGRESS, RAISED, RETURNED, UNNUMBERED, OwnMethod, PackedCall, Reply, RequestHandler, load
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -136,9 +136,10 @@ class DedicatedProcess:
         return self._packer.dump_error(error)
 
     def _number_of(self, function: object) -> int:
-        if type(function) is not FunctionType:
+        given = function.given if type(function) is OwnMethod else function
+        if type(given) is not FunctionType:
             return UNNUMBERED
-        if function not in self._numbers and _is_permanent(function):
+        if function not in self._numbers and _is_permanent(given):
             self._numbers[function] = len(self._numbers) + 1
         return self._numbers.get(function, UNNUMBERED)
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 from ringcast.errors import CodecError
 from ringcast.system.processes import free_shared_memory_at_exit, renew_sigterm_guard
@@ -72,6 +72,18 @@ def reason_of(error: CodecError) -> str:
 def call_method(target: object, name: str, /, *args: object, **kwargs: object) -> object:
     """Call an object's own method."""
     return getattr(target, name)(*args, **kwargs)
+
+
+class OwnMethod(NamedTuple):
+    """Calls an object's own method `name`, or `given` if it has none."""
+
+    name: str
+    given: Callable[..., object]
+
+    def __call__(self, target: object, /, *args: object, **kwargs: object) -> object:
+        """Call it on `target`."""
+        own = getattr(target, self.name, None)
+        return self.given(target, *args, **kwargs) if own is None else own(*args, **kwargs)
 
 
 class RequestHandler:
