@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import RingcastError
 
+from ..activation.turns.carry import carried_part
 from ..durable.workflows.handles.task_names import stored_task_field
 from ..durable.workflows.lifecycle.runner import CallMismatch, decode_call
 from .failure_log import log_failed_job
@@ -50,7 +51,9 @@ class JobFailures:
         handler = cell.actor_class.message(run.header.method)
         call = decode_call(stored, handler, cell.store.codec, host.node_id, checks_parameters=False)
         message = on_failure._to_send(host.classes.ref, call.kwargs or {})
-        cell.services.relay.open(cell).send(message.method, (error, *call.args), message.kwargs)
+        cell.services.relay.open(cell).send(
+            message.method, (error, *call.args), message.kwargs, carried_part(call.trace)
+        )
 
     def _log_refusal(self, on_failure: AnyJob, run: WorkflowRun, reason: str) -> None:
         self._cell.host.log.error(

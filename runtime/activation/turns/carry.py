@@ -10,7 +10,8 @@ them. Clients may carry values too, so all are decoded under the limits for clie
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Iterable, Mapping
+import contextlib
+from collections.abc import Awaitable, Generator, Iterable, Mapping
 from contextvars import ContextVar, Token
 from typing import TYPE_CHECKING, Any, cast
 
@@ -18,6 +19,7 @@ import msgpack
 
 from ringcast.errors import NOT_SENT, CodecError, ConfigError, WrongArguments
 
+from ....actors.turn import current_turn
 from ....discovery.partitions.groups import BUILT_IN
 from ...codec.codec import Codec
 from ..messages.envelope import Envelope
@@ -86,6 +88,14 @@ class CarriedVariables:
         """Set some of the variables by name, for the rest of the current context."""
         for name, value in values.items():
             self._variables[name].set(value)
+
+    @contextlib.contextmanager
+    def setting(self, values: Mapping[str, Any]) -> Generator[None]:
+        """Set some of the variables by name, during a block."""
+        with contextlib.ExitStack() as tokens:
+            for name, value in values.items():
+                tokens.enter_context(self._variables[name].set(value))
+            yield
 
     # ---- sending ---------------------------------------------------------------------------------
 
@@ -197,6 +207,19 @@ def _packed_values(data: bytes) -> dict[str, bytes]:
         reader.skip()
         values[name] = data[start : reader.tell()]
     return values
+
+
+def carried_part(trace: str | None) -> str:
+    """Return the end of a trace field that has the carried values. It is empty, or itself a trace field."""
+    return "".join((trace or "").partition(MARK)[1:])
+
+
+def current_values(carry: CarriedVariables | None) -> str:
+    """Return the `carried_part` for a message that is sent now. A node without `carry` passes its turn's on."""
+    if carry is not None:
+        return carry.added_to(None) or ""
+    turn = current_turn.get()
+    return "" if turn is None else carried_part(turn.envelope.trace)
 
 
 def names_of(carry: CarriedVariables | None) -> frozenset[str]:

@@ -52,9 +52,10 @@ def decode(key: str, value: bytes, codec: Codec) -> OutboxMessage:
             class_name, key_text, handler = json.loads(header)
             target = class_name, _KEY_TYPES[key_text[0]](key_text[1:]), None
             return OutboxMessage(0, id_in(key), target, FROM_SQL + handler, arguments)
-        _, (class_name, actor_key, node), method, packed, error = codec.unpack_stored(value)
+        _, _, (class_name, actor_key, node), method, packed, error, trace = OutboxMessage.from_value(0, value, codec)
         hash(actor_key)
-        return OutboxMessage(0, id_in(key), (str(class_name), actor_key, node), str(method), bytes(packed), error)
+        stored_target = str(class_name), actor_key, node
+        return OutboxMessage(0, id_in(key), stored_target, str(method), bytes(packed), error, trace)
     except (CodecError, TypeError, ValueError, LookupError) as error:
         return OutboxMessage(0, id_in(key), ("", "", None), "", b"", f"this release cannot read it: {error!r:.200}")
 

@@ -177,7 +177,7 @@ class EnqueuedOutbox(Outbox):
                 raise self._cell.failure("its activation has ended; try again")
             self._cell.require_transaction("enqueuing").items += changes
             for message in messages:
-                self._stage(message.id, message.target, message.method, message.packed, None)
+                self._stage(message.id, message.target, message.method, message.packed, message.trace)
 
         return await self.run_in_turn(stage)
 

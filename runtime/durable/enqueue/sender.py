@@ -42,6 +42,7 @@ def encode(
     max_bytes: int,
     class_name: Callable[[ActorRef], str],
     job_id: str | None = None,
+    carried: str = "",
 ) -> Item:
     """Check and encode a message as `Context.send` does, and give it an id; see `new_id` for `job_id`."""
     ref, message, args, kwargs = resolve_call(method, args, kwargs, "send")
@@ -53,9 +54,8 @@ def encode(
             "send the id of a row instead",
             certainty=NOT_SENT,
         )
-    sent = OutboxMessage(
-        0, new_id(time.time(), job_id), (class_name(ref), plain_key(ref._key), ref._node), message.name, packed
-    )
+    target = class_name(ref), plain_key(ref._key), ref._node
+    sent = OutboxMessage(0, new_id(time.time(), job_id), target, message.name, packed, trace=carried)
     return Item(prefix_for(sent.target), sent.id, sent.to_value(codec))
 
 

@@ -2,6 +2,9 @@
 
 Each unsent message is one item of its sender's row. The key is the outbox's prefix, which ends in a colon, and the
 message's number in hex. So the store returns the messages in the order in which they were sent.
+
+The value is a list of five fields. With carried variables it is a map, whose keys are those fields, and in which the id
+leads to the variables. The release before refuses a longer list, but iterates over either, so a rollback is safe.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import hashlib
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ....actors.ref import display
+from ...activation.turns.carry import carried_part
 from ..rows.row_names import row_id
 
 if TYPE_CHECKING:
@@ -38,7 +42,7 @@ class OutboxMessage(NamedTuple):
         method: The name of the handler.
         packed: The encoded arguments.
         error: None while it waits. Once it is dead-lettered, why its last try failed.
-        trace: Names the span in which it was sent. That is not stored, so it ends with the sender's activation.
+        trace: The span in which it was sent, and the carried variables. Only those are stored.
     """
 
     number: int
@@ -53,13 +57,24 @@ class OutboxMessage(NamedTuple):
     def from_item(cls, item: tuple[str, bytes], codec: Codec) -> OutboxMessage:
         """Decode a stored message from the key and the value of its item. Its arguments stay encoded."""
         item_key, value = item
-        message_id, (class_name, actor_key, node), method, packed, error = codec.unpack_stored(value)
         _, _, hex_number = item_key.partition(":")
-        return cls(int(hex_number, 16), message_id, (class_name, actor_key, node), method, packed, error)
+        return cls.from_value(int(hex_number, 16), value, codec)
+
+    @classmethod
+    def from_value(cls, number: int, value: bytes, codec: Codec) -> OutboxMessage:
+        """Decode the output of `to_value`."""
+        fields = codec.unpack_stored(value)
+        message_id, (class_name, actor_key, node), method, packed, error = fields
+        carried = carried_part(str(fields[message_id])) if fields.__class__ is dict else ""
+        return cls(number, message_id, (class_name, actor_key, node), method, packed, error, carried or None)
 
     def to_value(self, codec: Codec) -> bytes:
         """Encode the message as the value of its item."""
-        return codec.pack([self.id, self.target, self.method, self.packed, self.error])
+        carried = self.trace and carried_part(self.trace)
+        if not carried:
+            return codec.pack([self.id, self.target, self.method, self.packed, self.error])
+        error = f"{self.error} " if self.error in (self.id, self.method) else self.error  # The keys must differ.
+        return codec.pack({self.id: carried, self.target: None, self.method: None, self.packed: None, error: None})
 
     @property
     def target_name(self) -> TargetName:

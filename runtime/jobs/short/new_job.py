@@ -39,7 +39,7 @@ class NewJob(NamedTuple):
         return cls(call, DELAY_KEYWORD in kwargs, idempotency_key, inbox_key=None)
 
     @classmethod
-    def from_sent(cls, cell: DurableCell, inbox_key: str, packed: bytes) -> NewJob | None:
+    def from_sent(cls, cell: DurableCell, inbox_key: str, packed: bytes, trace: str | None) -> NewJob | None:
         """Decode a message from the inbox. Return None if that fails, so that the outbox gets it and reports why."""
         handler = cell.actor_class.actor.messages[HANDLER]
         codec = cell.store.codec
@@ -49,7 +49,7 @@ class NewJob(NamedTuple):
         except Exception:
             return None
         keywords: dict[str, Any] = kwargs or {}
-        call = Envelope(handler, tuple(args), without_job_options(keywords))
+        call = Envelope(handler, tuple(args), without_job_options(keywords), trace=trace)
 
         # An id that was derived from an idempotency key stands for that key. The key's owner, such as a client, is
         # stored in front of it, as `JobStarter` does.

@@ -24,6 +24,7 @@ from ....actors.run_handle import RunHandle, start
 from ....actors.turn import running_turn, set_turn
 from ....actors.verbs import message_parts, tell
 from ...activation.placement.ownership import check_not_fenced
+from ...activation.turns.carry import current_values
 from ...routing.batches import BatchReader
 from .node_line import (
     CALL,
@@ -182,6 +183,10 @@ class _NodeMethods(IndexAccess):
     async def job_key_owner(self) -> str:
         """Return the prefix of this node's idempotency keys, from which the worker derives the id of a job."""
         return self._host.job_key_owner
+
+    async def carried_values(self) -> str:
+        """Return the encoded carried variables, for a message that the worker inserts itself."""
+        return current_values(self._host.router.carry)
 
     def _open(self, what: str, /, *args: Any, **options: Any) -> Any:
         return self._host.shared.open(what, *args, **options)

@@ -30,7 +30,7 @@ class ThreadLine:
     def __init__(self, host: Host, context: Context, carried_names: Collection[str] = ()) -> None:
         """`carried_names` are needed only if `context` is not a copy of the calling code's own."""
         self.carried_names = carried_names
-        self._host = host
+        self.host = host
         self._context = context
         self._operations = Operations(host)
         self._tasks: set[asyncio.Task[Any] | None] = set()
@@ -38,7 +38,7 @@ class ThreadLine:
 
     def run(self, operation: Operation) -> Any:
         """See `NodeLine.run`."""
-        host = self._host
+        host = self.host
         # The router also refuses in a forked child, where the loop seems to run, but would never answer.
         why_stopped = host.router.stopped
         if why_stopped is not None or host.ended is not None or host.loop.is_closed():
@@ -51,7 +51,7 @@ class ThreadLine:
     def close_stream(self, stream: int) -> None:
         """See `NodeLine.close_stream`."""
         with contextlib.suppress(RuntimeError):  # The loop is closed.
-            self._host.loop.call_soon_threadsafe(self._operations.close_stream, stream)
+            self.host.loop.call_soon_threadsafe(self._operations.close_stream, stream)
 
     def close(self) -> None:
         """On the node's loop, cancel the open calls and streams, and refuse later ones, as a worker's kill does."""
@@ -63,7 +63,7 @@ class ThreadLine:
     async def _run(self, operation: Operation) -> Any:
         if self._is_closed:
             what = f"{operation[3]} was not called, because this job has timed out or was cancelled"
-            raise NodeStopped(what, certainty=NOT_SENT, node=self._host.node_id)
+            raise NodeStopped(what, certainty=NOT_SENT, node=self.host.node_id)
         # No variable holds the task, because it would form a reference cycle with the traceback of its exception.
         self._tasks.add(asyncio.current_task())
         try:

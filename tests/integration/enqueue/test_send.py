@@ -5,19 +5,22 @@ from __future__ import annotations
 import asyncio
 import subprocess
 import sys
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, cast
 
 import asyncpg
+import psycopg
 import pytest
 from sqlalchemy import NullPool, create_engine, event
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 import ringcast
-from ringcast import Client, CodecError, ConfigError, Node, NodeConfig, RunHandle, StoreError
+from ringcast import Client, CodecError, ConfigError, DurableActor, Node, NodeConfig, RunHandle, StoreError, job
 from ringcast.runtime.stores import MemoryStore, Write, Written
 from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
+from ringcast.testing import wait_for_sent_work
 from tests.integration.enqueue.libraries import ASYNC, LIBRARIES, Order, place
 from tests.integration.enqueue.shop import NOWHERE, Database, Ledger, connected, new_database, recorded
 from tests.servers import Server, postgresql_server
@@ -322,3 +325,41 @@ def test_no_library_is_imported_that_the_application_has_not_brought(server: Ser
     (program := tmp_path / "only.py").write_text(ONLY_ASYNCPG)
     done = subprocess.run([sys.executable, program, server.address], capture_output=True, text=True, check=True)
     assert done.stdout == ""
+
+
+tenant: ContextVar[str] = ContextVar("tenant", default="default")
+
+
+class Tenants(DurableActor[list[str]], name="enqueue.Tenants"):
+    async def note(self) -> None:
+        self.state.append(tenant.get())
+
+    async def seen(self) -> list[str]:
+        return self.state
+
+
+def send_blocking(client: Any, address: str) -> None:
+    with psycopg.connect(address) as connection:
+        client.send(connection, client.ref(Tenants, 1).note)
+
+
+@job(name="enqueue.send_from_a_job")
+def send_from_a_job(address: str) -> None:
+    send_blocking(ringcast.own_node(), address)
+    tenant.set("set in the job")
+    send_blocking(ringcast.own_node(), address)
+
+
+async def test_each_sender_stores_its_carried_variables(database: Database) -> None:
+    client = Client(NOWHERE, carry=[tenant])
+    async with Node(store=database.address, discovery=[], hosts=[__name__], carry=[tenant]) as node:
+        with tenant.set("client"):
+            await client.send(database.admin, client.ref(Tenants, 1).note)
+        with tenant.set("blocking"), ringcast.connect(NOWHERE, carry=[tenant]) as shop:
+            await asyncio.to_thread(send_blocking, shop, database.address)
+        with tenant.set("thread"):
+            await asyncio.to_thread(send_blocking, ringcast.own_node(), database.address)
+        with tenant.set("job"):
+            await (await node.enqueue(send_from_a_job, database.address)).result()
+        await wait_for_sent_work(node)
+        assert await node.ref(Tenants, 1).seen() == ["client", "blocking", "thread", "job", "set in the job"]
