@@ -24,6 +24,7 @@ from typing import Any, NamedTuple, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.system.processes import Parent, renew_sigterm_guard
+from ringcast.system.standard_streams import StandardStreams, flush_streams, keep_streams_open
 
 from .application.importer import Importer, SentLoader
 from .application.sources import survey
@@ -88,12 +89,6 @@ def framed(message: object) -> bytes:
     """Return a message for the data socket. An `Order` or `Report` goes as a plain tuple, which pickles faster."""
     pickled = pickle.dumps(message, 5)
     return len(pickled).to_bytes(LENGTH_BYTES) + pickled
-
-
-def _flush_output() -> None:
-    for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(Exception):  # the application may have replaced or closed it
-            stream.flush()
 
 
 def work(parent: Parent) -> None:
@@ -176,6 +171,7 @@ class WorkerMain:
         self._scripts.stand_in_for(sys.modules["__main__"])
         self._watch_folder()
         self._parent.redirect()
+        keep_streams_open()
         self._log_handler.send_notes()
         self._parent.listen(self._report, self._on_interrupt)
 
@@ -197,7 +193,7 @@ class WorkerMain:
         try:
             while True:
                 reply = handle(self._receive())
-                _flush_output()
+                flush_streams()
                 self._send(reply)
         finally:
             self._parent.kill_detached()
@@ -330,6 +326,8 @@ class WorkerMain:
         is_direct = order.is_map and order.timeout is None and not self._carries
         direct_arguments = NUMBERS | {str} if is_direct else frozenset[type]()
         direct_results = frozenset[type]() if order.keep else NUMBERS
+        streams = StandardStreams()
+        is_map = order.is_map
         # An interrupt can arrive until `_is_calling` is cleared, so the outer `try` also covers the `finally`.
         for position in range(len(order.payloads)):
             try:
@@ -356,10 +354,15 @@ class WorkerMain:
             results.append(result)
             if self._has_changed_folder:
                 self._return_to_folder()
+            # Between the items of a map, there is no time for the system calls that find a closed descriptor.
+            if not is_map or sys.stdout is not streams.stdout or sys.stderr is not streams.stderr:
+                streams.restore()
             try:
                 payload = next_payload()
             except IndexError:
-                return
+                break
+        if is_map:
+            streams.restore()
 
     def _call(self, order: Order, function: Any, payload: Payload) -> Any:
         self._is_calling = False  # an interrupt would leave a module half imported
@@ -400,7 +403,7 @@ class WorkerMain:
         with self._lock:
             if self._reported_count >= self._task_count:
                 return
-            _flush_output()
+            flush_streams()
             self._give_back()
             results = self._results[self._reported_count :]
             now = monotonic()

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, cast
 
 from ringcast.errors import CodecError
 from ringcast.system.processes import free_shared_memory_at_exit, renew_sigterm_guard
+from ringcast.system.standard_streams import StandardStreams
 
 from ..execution import completed
 from ..packing.packer import Packer
@@ -223,10 +224,13 @@ class RequestHandler:
         folder = ""
         with contextlib.suppress(OSError):  # the working directory may have been removed
             folder = os.getcwd()
+        streams = StandardStreams()
         try:
             return self._invoke(call, self._jobs[name], emit)
         finally:
             is_running = False
+            if WorkerMain.is_this_process:
+                streams.restore()
             with contextlib.suppress(OSError):
                 os.chdir(folder)
 
