@@ -47,6 +47,8 @@ def vitals_of(instance: NodeInstance) -> Vitals:
         reasons.append(_NOT_RUNNING[state])
     elif (loss := instance.parts.durable.store_loss) is not None:
         reasons.append(f"the node's store was {loss}, so it can save nothing")
+    elif why := instance.parts.store.why_unfit():
+        reasons.append(why)
     elif not instance.is_ready and instance.membership.waiting_reason.is_for_path:
         reasons.append(_FOR_PATH)
     elif not instance.is_ready:

@@ -188,7 +188,7 @@ class NodeInstance:
     def is_ready(self) -> bool:
         """See `Node.ready`."""
         is_serving = self.is_running and self.parts.gate.is_open and self.parts.durable.store_loss is None
-        return is_serving and self.hosts_its_classes
+        return is_serving and self.hosts_its_classes and not self.parts.store.why_unfit()
 
     @property
     def hosts_its_classes(self) -> bool:
@@ -228,7 +228,7 @@ class NodeInstance:
 
         self._first_view = self.loop.create_future()
         classes = self._hosted()
-        joining = asyncio.ensure_future(self._join(classes, self._first_view))
+        joining = asyncio.ensure_future(self._join(classes, self._first_view, is_serving=is_serving))
         self._joining = joining  # a task of its own, so that `leave` or a signal can cancel it
         try:
             with on_stop_signal(joining.cancel):
@@ -252,13 +252,20 @@ class NodeInstance:
         if isinstance(self.options.store, DefaultStore):
             self.parts.store.refusal = self.options.store.refusal(is_serving=is_serving)
 
-    async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None]) -> None:
+    def _require_fit_store(self) -> None:
+        """Stop a service whose durable actors or jobs would all fail, before a platform takes it for healthy."""
+        if why := self.parts.store.why_unfit():
+            raise ConfigError(why)
+
+    async def _join(self, classes: frozenset[str], first_view: asyncio.Future[None], *, is_serving: bool) -> None:
         """Open what actors need, and then become a member, because calls may arrive from that moment on."""
         self.membership.update(hosts=classes if self._may_host() else frozenset(), describe=hosting_features)
         if self.http is not None:  # early, so that probes are answered during the other steps
             self.http.open(self)
         await self.providers.open()
         await self.parts.durable.start(classes)
+        if is_serving:  # A script may import a durable class that it never calls.
+            self._require_fit_store()
         row = await open_row(self.options, self.parts.profile, self.parts.store)
         if await self.parts.checkpoints.load():
             self.membership.wait_longer_for_address()
@@ -312,11 +319,12 @@ class NodeInstance:
 
     async def serve_forever(self) -> None:
         """See `Node.serve_forever`."""
-        self.declare_serving()
         if self.state != "stopped":
             self._judge_default_store(is_serving=True)
+            self._require_fit_store()
             if self.parts.store.successes:  # Its first durable use is past, and active actors would go on saving.
                 self.parts.store.require_lasting()
+            self.declare_serving()
             stop = asyncio.Event()
             self._stop_serving.append(stop)
             try:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import importlib
 import os
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from ringcast.runtime.node.default_store import why_lost
 from ringcast.system.mounts import Mount, mount_of
 from tests.servers import NoServer, program
 from tests.unit.runtime.cli.beside_nodes import invoke
+from tests.unit.runtime.places import eventually
 
 LAYER = Mount("/", "overlay", "/")
 DISK = Mount("/", "ext4", "/")
@@ -90,14 +92,12 @@ def container(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("container")
-async def test_a_service_is_refused_at_its_first_durable_use_until_it_names_the_file() -> None:
+async def test_a_service_with_a_durable_class_does_not_start_until_it_names_the_file() -> None:
     async with new_node() as script:
         assert await script.ref(Account, "ann").deposit() == 1
-    node = new_node()
-    async with node.lifespan(None):
-        assert await node.ref(Echo, 1).echo() == "echo"
-        with pytest.raises(ConfigError, match="this node serves") as caught:
-            await node.ref(Account, "ann").deposit()
+    with pytest.raises(ConfigError, match=r"hosts default_store\.Account.*this node serves") as caught:
+        async with new_node().lifespan(None):
+            pass
     checked = await invoke("check", f"--node={__name__}:new_node")
     assert (checked.exit_code, "RINGCAST_STORE" in checked.stdout) == (1, True)
 
@@ -107,17 +107,39 @@ async def test_a_service_is_refused_at_its_first_durable_use_until_it_names_the_
 
 
 @pytest.mark.usefixtures("container")
-async def test_serve_forever_refuses_what_was_opened_before_it() -> None:
+@pytest.mark.parametrize("is_used", [False, True])
+async def test_serve_forever_refuses_a_durable_class(is_used: bool) -> None:
     async with new_node() as node:
-        await node.ref(Account, "ann").deposit()
-        with pytest.raises(ConfigError, match="this node serves"):
-            await node.serve_forever()
-    async with new_node() as node:
-        serving = asyncio.create_task(node.serve_forever())
-        assert await node.ref(Echo, 1).echo() == "echo"
-        with pytest.raises(ConfigError, match="this node serves"):
+        if is_used:
             await node.ref(Account, "ann").deposit()
-    await serving
+        with pytest.raises(ConfigError, match="this node serves"):
+            await asyncio.wait_for(node.serve_forever(), 10)
+
+
+@pytest.mark.usefixtures("container")
+async def test_a_service_without_durable_classes_works_until_it_gets_one(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    (tmp_path / "late_greeter.py").write_text(
+        "from ringcast import Actor\nclass Greeter(Actor):\n    async def greet(self): return 'hello'"
+    )
+    (tmp_path / "late_guests.py").write_text("from ringcast import DurableActor\nclass Guests(DurableActor[int]): pass")
+    monkeypatch.syspath_prepend(tmp_path)  # pyright: ignore[reportUnknownMemberType]
+    greeter = importlib.import_module("late_greeter").Greeter
+    node = Node(discovery=[], hosts=["late_greeter", "late_guests"])
+    async with node.lifespan(None):
+        assert (node.ready, await node.ref(greeter, 1).greet()) == (True, "hello")
+        importlib.import_module("late_guests")
+        await eventually(lambda: not node.ready)
+
+
+@pytest.mark.usefixtures("container")
+async def test_a_script_on_a_platform_is_refused_only_at_a_durable_use(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("K_SERVICE", "shop")
+    async with new_node() as script:
+        assert (script.ready, await script.ref(Echo, 1).echo()) == (False, "echo")
+        with pytest.raises(ConfigError, match="K_SERVICE is set"):
+            await script.ref(Account, "ann").deposit()
 
 
 SHOP = """
@@ -150,13 +172,16 @@ def test_service():
         ("K_SERVICE=shop $PYTHON -c 'import asyncio, shop; asyncio.run(shop.script())'", True),
         ("$PYTHON -c 'import asyncio, shop; asyncio.run(shop.service())'", True),
         ("$PYTHON -m pytest -q shop.py", False),
-        ("$PYTHON -m ringcast up shop --alone >out & until grep -q alone out; do sleep .1; done; kill $!; wait", True),
+        ("$PYTHON -m ringcast up shop --alone", True),
+        ("$PYTHON -m ringcast up chores --alone", True),
+        ("$PYTHON -m ringcast up --alone >out & until grep -q alone out; do sleep .1; done; kill $!; wait $!", False),
     ],
 )
 def test_on_a_real_overlay(tmp_path: Path, command: str, is_refused: bool) -> None:
     for name in ("image", "layer", "work", "home"):
         (tmp_path / name).mkdir()
     (tmp_path / "shop.py").write_text(SHOP)
+    (tmp_path / "chores.py").write_text("from ringcast import job\n@job\ndef sweep(): pass\n")
     mount = "mount -t overlay -o lowerdir=image,upperdir=layer,workdir=work none home"
     unshare = [program("unshare"), "--mount", "sh", "-c"]
     if subprocess.run([*unshare, mount], cwd=tmp_path, capture_output=True, check=False).returncode:
