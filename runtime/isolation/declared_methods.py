@@ -39,7 +39,7 @@ def _method_name(function: Any, factory: object) -> str | None:
     """Return the name under which a class has a function as a method, or None if it is no method."""
     if isinstance(function, MethodDescriptorType | WrapperDescriptorType):  # written in C
         return function.__name__
-    if inspect.ismethod(function) or not hasattr(type(function), "__get__"):  # it is bound already, or never is
+    if inspect.ismethod(function) or not hasattr(function.__class__, "__get__"):  # it is bound already, or never is
         return None
     owner, _, name = getattr(function, "__qualname__", "").rpartition(".")
     if owner and not owner.endswith(">") and _is_in_a_class(function, name):  # not "<locals>"

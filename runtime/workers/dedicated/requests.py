@@ -10,7 +10,8 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Callable, Generator, Iterable
-from typing import Any, NamedTuple, cast
+from dataclasses import dataclass
+from typing import Any, cast
 
 from ringcast.errors import CodecError
 from ringcast.system.processes import free_shared_memory_at_exit, renew_sigterm_guard
@@ -75,7 +76,8 @@ def call_method(target: object, name: str, /, *args: object, **kwargs: object) -
     return getattr(target, name)(*args, **kwargs)
 
 
-class OwnMethod(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class OwnMethod:
     """Calls an object's own method `name`, or `given` if it has none."""
 
     name: str
