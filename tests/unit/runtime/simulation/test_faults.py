@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from ringcast import NodeConfig
 from ringcast.discovery.transport.sockets import bind, fail_fast
 from ringcast.runtime.simulation import ProcessGone, Quality, Simulation, Stalled
 
@@ -347,3 +348,19 @@ def test_a_loop_takes_a_task_factory() -> None:
 
     Simulation(1).run(story)
     assert made == [[], ["context"]]
+
+
+@pytest.mark.slow
+def test_real_cpu_time_does_not_change_what_a_node_makes_of_its_pause() -> None:
+    async def story(sim: Simulation) -> list[str]:
+        await sim.start("paused", config=NodeConfig(slow_turn=0.1))
+        sim.pause("paused")
+        end = time.process_time() + 0.3
+        while time.process_time() < end:
+            pass
+        await asyncio.sleep(0.55)
+        sim.resume("paused")
+        await asyncio.sleep(1)
+        return [entry.event for entry in sim.log if entry.level == "warning"]
+
+    assert Simulation(1).run(story) == ["this process did not run: it was stopped, or its machine was; it goes on"]
