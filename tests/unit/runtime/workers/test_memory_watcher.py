@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from ringcast import Node
+from ringcast.interpreter.gil import IS_FREE_THREADED
 from ringcast.system.memory_use import private_bytes
 from tests.job_paths import short_jobs
 from tests.unit.runtime.isolation.devices import is_running
@@ -199,7 +200,9 @@ async def node(app: Any) -> AsyncIterator[Node]:
 
 async def test_reserved_addresses_do_not_count(app: Any, node: Node) -> None:
     assert await result_of(node, app.evaluate, "reserve(20), start_threads(50)") == (20, 50)
-    assert await result_of(node, app.evaluate, "reserve_in_c(10, 32), len(bytes(500 * MIB))") == (10, 500 * MIB)
+    assert await result_of(node, app.evaluate, "reserve_in_c(10, 32)") == 10
+    if not IS_FREE_THREADED:  # whose allocator writes the zeros, and so uses the memory
+        assert await result_of(node, app.evaluate, "len(bytes(500 * MIB))") == 500 * MIB
 
 
 @pytest.mark.slow
