@@ -30,6 +30,7 @@ Stored data, and classes that change:
 * `state_format` stores and migrates a state. `outdated` has the stand-ins that ``migrate`` receives.
 * `unknown_fields` preserves the fields of newer code, and `former_names` follows renamed ones.
 * `merged_keys` and `whole_values` prevent silent losses. `cached_values` keeps cached properties out of states.
+* `type_stamp` and `call_stamp` notice that a declared type has changed since a value was stored.
 * `digests` recognizes equal arguments, for idempotency keys.
 
 Speed:

@@ -16,7 +16,7 @@ import contextlib
 import functools
 import hashlib
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Literal, get_args, get_origin
 
 from ringcast.errors import CodecError
@@ -40,11 +40,20 @@ _WIDENED_MAX = 8
 
 _WHOLE = "the value"
 
+_MIGRATE = "Restore the declaration, or raise `schema` and convert the value in `migrate`"
+
 
 class TypeStamp:
-    """The declarations of one state, or of the values of one collection."""
+    """The declarations of one state, of the values of one collection, or of the parameters of one handler."""
 
-    def __init__(self, annotation: Any, collections: Iterable[str] = (), *, covers_whole: bool = True) -> None:
+    def __init__(
+        self,
+        annotation: Any,
+        collections: Iterable[str] = (),
+        *,
+        covers_whole: bool = True,
+        parts: Mapping[str, Any] | None = None,
+    ) -> None:
         """Describe a type.
 
         Args:
@@ -52,7 +61,9 @@ class TypeStamp:
             collections: The names of the stored collections that are declared beside it.
             covers_whole: Whether the annotation itself counts, and not only those of the records in it. It does not
                 for a shared object, which different code may open with different annotations.
+            parts: Further annotations, of values that are compared one by one, by the text that stands for each.
         """
+        self._parts = parts or {}
         self._annotation = annotation
         self._collections = collections
         self._covers_whole = covers_whole
@@ -82,6 +93,7 @@ class TypeStamp:
         declarations = [(_collection(name), list[str]()) for name in self._collections]
         if self._covers_whole:
             declarations.append((_WHOLE, _alternatives(self._annotation)))
+        declarations += [(what, _alternatives(annotation)) for what, annotation in self._parts.items()]
         for cls in self.record_classes:
             with contextlib.suppress(Exception):  # An annotation can run any code. Such a class is not compared.
                 for name, annotation in field_annotations(cls).items():
@@ -105,10 +117,17 @@ class TypeStamp:
                     entries.add(_entry(what, [other for other in texts if other != text]))
         return frozenset(entries)
 
-    def require_fit(self, value: object, stored: bytes, name: str) -> None:
+    def require_fit(
+        self, value: object, stored: bytes, name: str, *, remedy: str = _MIGRATE, part: tuple[str, Any] | None = None
+    ) -> None:
         """Raise `CodecError` if a value, stored with the stamp `stored`, means something else by today's declarations.
 
-        The message calls the value `name`.
+        Args:
+            value: The decoded value.
+            stored: Its stamp.
+            name: What the error calls the value.
+            remedy: The error's advice.
+            part: The entry of `parts` that declares the value, if it is not the whole one.
         """
         stored_entries = _split(stored)
         known = {entry[:_WHAT_BYTES] for entry in stored_entries}
@@ -116,25 +135,21 @@ class TypeStamp:
         changed -= {entry[:_WHAT_BYTES] for entry in stored_entries & self._narrower_entries}
         if not changed:
             return
-        for cls in _classes_held_by(value):
+        for cls in classes_held_by(value):
             for field in _tuple_fields(cls):
                 if _hash(self._position_of(cls, field), _WHAT_BYTES) in changed:
                     raise CodecError(
                         f"the field {field!r} of the named tuple {cls.__qualname__} was stored at another position, "
-                        "and would get another field's value. Restore the order, or raise `schema` and rearrange the "
-                        "values in `migrate`"
+                        f"and would get another field's value. {remedy}"
                     )
-        for description, declared_by in self._comparison.differences(value, self._annotation, name):
-            if any(_hash(self._type_of(field), _WHAT_BYTES) in changed for field in declared_by):
-                raise CodecError(
-                    f"{description}, and its type has changed since it was saved. Restore the annotation, or raise "
-                    "`schema` and convert the value in `migrate`"
-                )
+        whole, annotation = part or (_WHOLE, self._annotation)
+        for description, declared_by in self._comparison.differences(value, annotation, name):
+            texts = (whole if field is None else self._type_of(field) for field in declared_by)
+            if any(_hash(text, _WHAT_BYTES) in changed for text in texts):
+                raise CodecError(f"{description}, and its type has changed since it was saved. {remedy}")
 
-    def _type_of(self, field: FieldOfClass | None) -> str:
-        """Return the text that stands for the annotation of a field, or for that of the whole value."""
-        if field is None:
-            return _WHOLE
+    def _type_of(self, field: FieldOfClass) -> str:
+        """Return the text that stands for the annotation of a field."""
         cls, name = field
         names = _tuple_fields(cls)
         return f"{self._label(cls)}.{names.index(name) if name in names else name}"  # A tuple's field may be renamed.
@@ -201,7 +216,7 @@ def _alternatives(annotation: Any, level: int = 0) -> list[str]:
     return sorted(texts)
 
 
-def _classes_held_by(value: object) -> Iterator[type]:
+def classes_held_by(value: object) -> Iterator[type]:
     """Yield the class of each record in a decoded value, once."""
     seen: set[type] = set()
     waiting: list[Any] = [value]

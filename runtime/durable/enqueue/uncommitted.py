@@ -111,4 +111,4 @@ def _decode_with_arguments(item_key: str, value: bytes, codec: Codec) -> SentMes
     actor = imported_type(class_name) or by_value_class(class_name)
     if actor is not None and is_job_class(actor.cls):  # `send` has returned the job's id, which is its actor's key.
         return SentMessage(key, class_name, key, message.method, tuple(args), without_job_options(kwargs))
-    return SentMessage(message.id, class_name, key, message.method, tuple(args), kwargs)
+    return SentMessage(message.id, class_name, key, message.method, tuple(args), dict(kwargs))

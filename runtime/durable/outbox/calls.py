@@ -12,6 +12,7 @@ from ....actors.messages import Message
 from ....actors.ref import POOL, ActorRef
 from ....actors.signatures import why_not_bound
 from ....actors.verbs import message_parts
+from ...codec.call_stamp import CallStamp
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec
@@ -52,7 +53,7 @@ def pack_call(
     if reason is not None:
         raise TypeError(f"{error_prefix}: {reason}")
     try:
-        return codec.pack([list(args), kwargs, ref._key])
+        return codec.pack([list(args), CallStamp.of(handler.function).stamped(args, kwargs), ref._key])
     except CodecError:
         raise CodecError(f"{error_prefix}: {codec.explain_arguments(args, kwargs)}") from None
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable, Collection, Container, Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
 from ....actors.reminders import After, At, Cron, Schedule, is_far_ahead, next_match
 from .agenda import SCANNED_MAX, Agenda
+from .row_stamp import argument_stamp_in, policy_with_argument_stamp
 
 GRACE = 5.0
 """Seconds that a tick may be late without counting as missed; at most half its period."""
@@ -46,6 +47,7 @@ class Reminder:
         cron: The pattern and time zone of a `Cron` schedule.
         set_at_version: For a reminder that fires once, the row's version when it was set. That tells its tick from the
             tick of an earlier reminder with the same name and time.
+        stamp: The `CallStamp` of the handler when the reminder was set. It may be empty.
     """
 
     name: str
@@ -56,6 +58,7 @@ class Reminder:
     args: tuple[Any, ...]
     cron: CronPattern | None = None
     set_at_version: int | None = None
+    stamp: bytes = field(default=b"", compare=False)
 
     @classmethod
     def at(cls, name: str, when: Schedule, now: float, method: str, args: tuple[Any, ...]) -> Reminder:
@@ -79,18 +82,19 @@ class Reminder:
             set_at_version = int(misfire.removeprefix(_ONCE_AT))
             misfire = "once"
         cron = CronPattern(cron_fields[0], cron_fields[-1]) if cron_fields else None
-        return cls(name, due, every, misfire, method, tuple(args), cron, set_at_version)
+        return cls(name, due, every, misfire, method, tuple(args), cron, set_at_version, argument_stamp_in(policy))
 
     def parts(self) -> list[Any]:
         """Return the stored form.
 
         It has six parts. That of the misfire policy carries further fields: it is ``once@VERSION``,
-        ``MISFIRE|PATTERN|ZONE``, or the plain policy.
+        ``MISFIRE|PATTERN|ZONE``, or the plain policy. It also has the stamp; see `row_stamp`.
         """
         policy = self._stored_misfire()
         if self.cron is not None:
             policy = "|".join((policy, *self.cron))
-        return [self.name, self.due, self.every, policy, self.method, list(self.args)]
+        stored_policy = policy_with_argument_stamp(policy, self.stamp) if self.stamp else policy
+        return [self.name, self.due, self.every, stored_policy, self.method, list(self.args)]
 
     def _stored_misfire(self) -> str:
         """Return the first part of the stored policy."""

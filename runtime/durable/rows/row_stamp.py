@@ -9,6 +9,8 @@ loses it:
   stamp is one of its attributes.
 * With reminders in pages, the list must stay one. The stamp is then inside the state, as in a collection's value (see
   `value_bytes`). A state that is a list or a scalar has no room, and no stamp.
+
+The `CallStamp` of a reminder's arguments is another attribute of such an exception, in the reminder's own policy.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from typing import Any, cast
 import msgpack
 
 from ...codec.extensions import Code
+from ...codec.unknown_fields import Undecoded
 from . import value_bytes
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
@@ -27,6 +30,7 @@ _POLICY = 3
 """The position of the policy among the parts of a reminder."""
 
 _ATTRIBUTE = "types"
+_ARGUMENTS_ATTRIBUTE = "argument_types"
 _EXTENSION_MARKERS = frozenset(b"\xc7\xc8\xc9\xd4\xd5\xd6\xd7\xd8")
 
 
@@ -46,8 +50,27 @@ def with_stamp_in_reminders(payload: bytes, reminders_start: int, stamp: bytes) 
 
 
 @functools.lru_cache(maxsize=1024)
-def _stamped_policy(policy: str, stamp: bytes) -> bytes:
-    return _extension(Code.EXCEPTION, ["builtins:Exception", [[policy], {_ATTRIBUTE: stamp}]])
+def _stamped_policy(policy: Any, stamp: bytes) -> bytes:
+    """Add a stamp to a stored policy, which is a text or the extension from `policy_with_argument_stamp`."""
+    attributes: dict[str, bytes] = {}
+    if not isinstance(policy, str):
+        _, ([policy], attributes) = _msgpack.unpackb(policy.data)
+    return _extension(Code.EXCEPTION, _exception_parts(policy, attributes | {_ATTRIBUTE: stamp}))
+
+
+def policy_with_argument_stamp(policy: str, stamp: bytes) -> object:
+    """Return what to pack in place of a reminder's policy."""
+    parts = _exception_parts(policy, {_ARGUMENTS_ATTRIBUTE: stamp})
+    return Undecoded(Code.EXCEPTION.value, _msgpack.packb(parts), "")
+
+
+def argument_stamp_in(policy: object) -> bytes:
+    """Return the stamp of a reminder's arguments from its decoded policy, or no bytes if it has none."""
+    return getattr(policy, _ARGUMENTS_ATTRIBUTE, b"")
+
+
+def _exception_parts(policy: str, attributes: dict[str, bytes]) -> list[object]:
+    return ["builtins:Exception", [[policy], attributes]]
 
 
 def start_of_reminders(payload: bytes) -> int:
@@ -65,7 +88,7 @@ def stamp_of(payload: bytes) -> bytes | None:
         _skip_to_policy(reader)
         if payload[reader.tell()] in _EXTENSION_MARKERS:
             _, (_, attributes) = _msgpack.unpackb(reader.unpack().data)
-            return cast("bytes", attributes[_ATTRIBUTE])
+            return cast("bytes | None", attributes.get(_ATTRIBUTE))
     return value_bytes.stamp_in(payload)
 
 

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ....actors.job_target import DELAY_KEYWORD, KEYED_PREFIX, OWNER_KEYWORD, without_job_options
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import IdempotentCall
+from ...codec.call_stamp import CallStamp
 from .queued_row import HANDLER
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ class NewJob(NamedTuple):
         try:  # These are the steps of the outbox's `BatchReceiver`, so both paths accept the same arguments.
             args, kwargs, _ = codec.unpack_stored(packed, spare=lambda parts: parts)
             args, kwargs = codec.decoded_for(handler.function, (args, kwargs))
+            CallStamp.of(handler.function).require_fit_of_call(packed, args, kwargs)
         except Exception:
             return None
         keywords: dict[str, Any] = kwargs or {}

@@ -9,6 +9,7 @@ from ringcast.errors import CodecError, MailboxFull, WrongArguments
 
 from .....actors.signatures import why_not_bound
 from ....activation.context.activation_context import caller_of
+from ....codec.call_stamp import CallStamp
 
 if TYPE_CHECKING:
     from ....activation.messages.envelope import Envelope
@@ -62,8 +63,9 @@ class RunAdmission:
 
         # This is the identity of a client or an HTTP user, and None for a call from a node of the cluster.
         client = caller_of(envelope)
+        stamped = CallStamp.of(handler.function).stamped(args, kwargs)
         try:
-            call = codec.pack([list(args), kwargs, envelope.trace, client and astuple(client)])
+            call = codec.pack([list(args), stamped, envelope.trace, client and astuple(client)])
         except CodecError:
             what = f"{name} was not begun, because its call cannot be stored: {codec.explain_arguments(args, kwargs)}"
             raise cell.error(WrongArguments, handler, what) from None

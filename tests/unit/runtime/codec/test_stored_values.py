@@ -71,7 +71,7 @@ def expected(cell: Cell, change: str, stored: Seen) -> Seen | str:
         return Seen(cls, {"who": "ann", "cents" if change == "schema" else "amount": 25_000})
     if change == "move" and cell.kind != "registered" and not (is_by_fields(cell) and cell.shape == "exact"):
         return rf"@named\('stored_values_\w+:{cls}_{cell.kind}'\)"
-    # An argument or a reply has no stamp of its types, and that of a box does not know what is in it.
+    # A reply has no stamp, nor has an argument without an annotation. That of a box does not know what is in it.
     is_stamped = cell.place not in CALLS and cell.shape != "nested"
     if change == "reorder" and cell.kind == "tuple":
         return (
