@@ -4,7 +4,8 @@ The reply is saved under the key, in the same write as the actor's state. A retr
 the handler running again. A stored reply is a list:
 
 * ``[digest of the arguments, result]``, or
-* ``[digest of the arguments, None, exception, status]`` for a workflow's run that has raised.
+* ``[digest of the arguments, None, exception, status]`` for a workflow's run that has raised, or a background
+  call whose result cannot be stored (`keyed_background`).
 
 If the call is a step of a workflow, the reply is also saved as a *receipt*: an item of the row that stays for as long
 as the workflow needs it (`step_receipts`). The handler of a step with ``once=True`` must not run again after it was cut
@@ -68,6 +69,17 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
         found = await stored_reply(cell, reply_to, envelope)
         if found is not None:
             return found[0]
+    require_room_for_reply(cell, key, envelope)
+    if step is not None:
+        # A step only asks again after a timeout, so the handler's own calls must not inherit the default deadline.
+        lift_deadline(envelope, step)
+    handling = run_at_most_once(step) if step is not None and step.once else cell.invoke(envelope)
+    return await transact(cell, handling, envelope, encode_reply)
+
+
+def require_room_for_reply(cell: TransactionalCell, key: str, envelope: Envelope) -> None:
+    """Raise `MailboxFull` if a new `reply_key` is that of a client which has used up its share of the replies."""
+    method = envelope.message.name
     if not cell.row.has_room_for_reply(key):
         what = (
             f"{cell.name}.{method} was not called: the actor stores {recent_replies.CLIENT_KEYS_MAX:,} replies for "
@@ -75,11 +87,6 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
             "calls over more actors"
         )
         raise cell.error(MailboxFull, envelope.message, what)
-    if step is not None:
-        # A step only asks again after a timeout, so the handler's own calls must not inherit the default deadline.
-        lift_deadline(envelope, step)
-    handling = run_at_most_once(step) if step is not None and step.once else cell.invoke(envelope)
-    return await transact(cell, handling, envelope, encode_reply)
 
 
 async def prefetch_replies(cell: TransactionalCell, envelopes: list[Envelope]) -> None:
@@ -108,11 +115,11 @@ async def prefetch_replies(cell: TransactionalCell, envelopes: list[Envelope]) -
 def stored_result(
     cell: TransactionalCell, method: str, key: str, arguments: bytes | None, *outcome: object, seconds: float
 ) -> Reply:
-    """Return the reply to store under an idempotency key when a workflow's run ends.
+    """Return the reply to store under an idempotency key when a workflow's run or a background call ends.
 
     Args:
-        cell: The activation of the run's actor.
-        method: The name of the workflow.
+        cell: The activation of its actor.
+        method: The name of its handler.
         key: The idempotency key.
         arguments: The digest of the call's arguments, which tells a retry from a reused key.
         outcome: Either the result alone, or None, the encoded exception and the run's status.
