@@ -10,7 +10,10 @@ from collections.abc import Callable, Iterator, Sequence
 from types import NoneType
 from typing import Any, get_args, get_origin
 
+from ringcast.errors import CodecError
+
 from ...actors.signatures import signature
+from ..codec.call_stamp import CallStamp
 from ..codec.hints import hints_of
 from ..codec.type_comparison import TypeComparison
 from .report import CheckProblem, ProblemKind
@@ -25,10 +28,16 @@ def value_problems(value: object, annotation: object, name: str) -> list[CheckPr
 
 
 def argument_problems(
-    handler: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any], call: str
+    handler: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any], call: str, stamp: bytes = b""
 ) -> list[CheckProblem]:
     """Return the problems of a stored call's arguments. `call` describes it, as in "a run of place"."""
-    return _problems(_argument_differences(handler, args, kwargs), f"in {call}, the argument ", _ACCEPT_BOTH)
+    if problems := _problems(_argument_differences(handler, args, kwargs), f"in {call}, the argument ", _ACCEPT_BOTH):
+        return problems
+    try:  # Only the call's stamp shows that a named tuple was reordered.
+        CallStamp.of(handler).require_fit(stamp, args, kwargs)
+    except CodecError as error:
+        return [CheckProblem(ProblemKind.TYPE, f"in {call}, {error}")]
+    return []
 
 
 def result_problems(function: Callable[..., Any], decode: Callable[[], object], step: str) -> list[CheckProblem]:

@@ -9,6 +9,7 @@ from ...actors.concurrency import group_and_priority
 from ...actors.job_target import on_failure_class, without_job_options
 from ...actors.messages import concurrency_of
 from ...actors.signatures import why_not_bound
+from ..codec.call_stamp import stamp_in_call
 from ..durable.outbox.batches import FROM_SQL
 from ..durable.outbox.from_sql import JsonReader, RejectedError, checked_call
 from ..durable.reminders.reminders import KEEP_RUNNING, SUBSCRIPTION
@@ -40,7 +41,8 @@ def check_reminder(reminder: Reminder, actor_class: HostedClass, codec: Codec) -
         cause = f"the handler {handler.name} of a reminder is read_only"
         return [CheckProblem(ProblemKind.REMINDER, cause, "Remove read_only=True, or forget the reminder first.")]
     try:
-        return _check_arguments("a reminder of", handler, codec.decoded_for(handler.function, reminder.args), {})
+        args = codec.decoded_for(handler.function, reminder.args)
+        return _check_arguments("a reminder of", handler, args, {}, reminder.stamp)
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of a reminder do not fit its handler {handler.name}: {error}"
         return [CheckProblem(ProblemKind.REMINDER, cause, _KEEP_PARAMETERS)]
@@ -66,7 +68,7 @@ def check_message(
     try:
         args, kwargs, _ = codec.unpack_stored(message.packed, spare=lambda parts: parts)
         args, kwargs = codec.decoded_for(handler.function, (args, kwargs))
-        problems = _check_arguments("an undelivered message to", handler, args, kwargs)
+        problems = _check_arguments("an undelivered message to", handler, args, kwargs, stamp_in_call(message.packed))
         return problems + (check_on_failure(actor_class, args, kwargs) if handler.options.resumable else [])
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of an undelivered message do not fit its handler {handler.name}: {error}"
@@ -88,8 +90,10 @@ def check_on_failure(actor_class: HostedClass, args: tuple[Any, ...], kwargs: di
         ]
 
 
-def _check_arguments(what: str, handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[CheckProblem]:
-    """Return the problems with the types of a call's arguments.
+def _check_arguments(
+    what: str, handler: Message, args: tuple[Any, ...], kwargs: dict[str, Any], stamp: bytes = b""
+) -> list[CheckProblem]:
+    """Return the problems with the types of a call's arguments, which were stored with `stamp`.
 
     Raises:
         TypeError: Unless the handler takes these arguments, also as the group and priority of its queue.
@@ -101,7 +105,7 @@ def _check_arguments(what: str, handler: Message, args: tuple[Any, ...], kwargs:
     concurrency = concurrency_of(handler)
     if concurrency is not None:
         group_and_priority(concurrency, handler.function, args, kwargs)
-    return argument_problems(handler.function, args, without_job_options(kwargs), f"{what} {handler.name}")
+    return argument_problems(handler.function, args, without_job_options(kwargs), f"{what} {handler.name}", stamp)
 
 
 def _gone(kind: ProblemKind, what: str, method: str) -> CheckProblem:

@@ -76,7 +76,7 @@ class CallStamp:
     def require_fit_of_call(self, call: bytes, args: Sequence[Any], kwargs: dict[str, Any]) -> None:
         """Like `require_fit`, for the arguments that were decoded from `call`."""
         if self.packed not in call:  # This spares parsing the call, unless the types have changed.
-            self.require_fit(_stamp_in(call), args, kwargs)
+            self.require_fit(stamp_in_call(call), args, kwargs)
 
     def require_fit(self, stored: bytes, args: Sequence[Any], kwargs: dict[str, Any]) -> None:
         """Raise `CodecError` if an argument, stored with the stamp `stored`, does not fit a type that has changed."""
@@ -123,7 +123,7 @@ def _is_validated(function: object) -> bool:
     return hasattr(function, "__wrapped__") and _is_validated(cast("Any", function).__wrapped__)
 
 
-def _stamp_in(call: bytes) -> bytes:
+def stamp_in_call(call: bytes) -> bytes:
     """Return the stamp in a well-formed call, or no bytes if it has none."""
     reader = _msgpack.Unpacker(max_buffer_size=len(call), read_size=len(call))
     reader.feed(call)

@@ -29,11 +29,11 @@ from ...codec.records import derives
 from ...codec.reuse import KeptRecords, ReusingCodec
 from ...codec.state_format import Migrates, StateForm
 from ...codec.type_stamp import TypeStamp, had_collection
+from ...codec.value_bytes import with_stamp
 from ...stores.patched_payloads import PatchedPayload
 from .comparison import encodes_to
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 from .row_stamp import stamp_as_reminders, stamp_of, start_of_reminders, with_stamp_in_reminders
-from .value_bytes import with_stamp
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec

@@ -20,9 +20,9 @@ from typing import Any, cast
 
 import msgpack
 
+from ...codec import value_bytes
 from ...codec.extensions import Code
 from ...codec.unknown_fields import Undecoded
-from . import value_bytes
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 

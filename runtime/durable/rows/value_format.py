@@ -31,7 +31,7 @@ from ...codec.state_format import ATTRIBUTES, StateForm
 from ...codec.successors import Carried
 from ...codec.type_stamp import TypeStamp
 from ...codec.unknown_fields import Doubt
-from .value_bytes import class_name_in, read_schema, stamp_in, with_class_name, with_mark, with_stamp
+from ...codec.value_bytes import class_name_in, read_schema, stamp_in, with_class_name, with_mark, with_stamp
 
 if TYPE_CHECKING:
     from ...codec.codec import Codec

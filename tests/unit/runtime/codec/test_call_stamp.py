@@ -14,6 +14,7 @@ import pytest
 from ringcast import StoreError, start
 from ringcast.runtime.stores import MemoryStore
 from ringcast.testing import Cluster, cluster, simulated
+from tests.unit.runtime.check import in_memory
 from tests.unit.runtime.codec.test_unknown_fields import deploy
 
 SHOP = """
@@ -128,6 +129,14 @@ async def test_a_harmless_change_is_not(change: str) -> None:
     code = release(new, value)
     await handled_by(code, store)
     assert dict.fromkeys(PLACES, code.value()) == code.SEEN
+
+
+@simulated
+async def test_the_check_finds_a_reordered_tuple_in_each_place() -> None:
+    value, old, new, error = CHANGED["order"]
+    store = await stored_calls(old, value)
+    report = await in_memory.check(store, hosts=[release(new)])
+    assert sum(error in problem.cause for _, problem in report.problems) == len(PLACES)
 
 
 @simulated

@@ -1,4 +1,4 @@
-"""Reads and edits an encoded ``[schema, content, key]`` without decoding its content; see `value_format`.
+"""Reads and edits an encoded ``[schema, content, key]`` without decoding its content; see `rows.value_format`.
 
 A dict's value has no part for the name of its class. Instead the first field is written twice, at first with the class
 name as its value: ``{"cents": "Deposit", "cents": 5}``. When that is read into a dict, the second entry replaces the
@@ -19,7 +19,7 @@ from typing import Any, cast
 
 import msgpack
 
-from ...codec.extensions import Code
+from .extensions import Code
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
