@@ -3,21 +3,15 @@
 Such a value lies in the ``__dict__`` of its record, beside the fields. It is neither stored nor loaded, so its property
 computes it again in each activation. Arguments and results keep theirs: a replay must see what the first pass saw.
 
-Nothing tells a computed value from an assigned one. But if a method of the class assigns the name, the value may be one
-that the property would not compute. It then counts as an ordinary attribute of a nested record, and is stored.
+Nothing tells a computed value from an assigned one, so both are left out. A field of the same name is stored.
 """
 
 from __future__ import annotations
 
-import inspect
 import weakref
-from collections.abc import Callable, Iterator
-from types import FunctionType
+from collections.abc import Callable
 from typing import Any
 
-from ringcast.interpreter.instructions import attributes_assigned_by
-
-from ...actors.methods import words_in
 from .extensions import Code, TakeApart
 from .record_kind import RecordKind
 from .unknown_fields import Fields, HiddenName
@@ -32,34 +26,20 @@ def is_cached(cls: type, name: str) -> bool:
 
 
 def derived_names(kind: RecordKind) -> frozenset[str]:
-    """Return the keys of a record's ``__dict__`` that only its cached properties fill."""
+    """Return the keys of a record's ``__dict__`` that belong to its cached properties."""
     cls = kind.cls
     names = _derived_names.get(cls)
     if names is None:
         found: set[str] = set()
         if kind.is_by_name and kind.code is not Code.ENUM:
             found = {name for base in cls.__mro__ for name in list(vars(base)) if is_cached(cls, name)}
-        if found:
-            found.difference_update(kind.names, _assigned_names(cls))
+            found.difference_update(kind.names)
         # In a message, the value of Django's property passes for an unknown field, and arrives under a hidden name.
         names = _derived_names[cls] = frozenset({*found, *map(HiddenName.of, found)})
     return names
 
 
-def _assigned_names(cls: type) -> Iterator[str]:
-    """Yield the attributes that the methods of a class assign."""
-    for base in cls.__mro__:
-        for member in list(vars(base).values()):
-            function = member.fset if type(member) is property else member
-            if type(function) is FunctionType:
-                function = inspect.unwrap(function)
-                # With ``self.__dict__.pop("total")``, a method only discards a value.
-                words = set(words_in(function))
-                if "pop" not in words or words.isdisjoint({"__dict__", "vars"}):
-                    yield from attributes_assigned_by(function)
-
-
-def without_fields(kind: RecordKind, content: Any, names: frozenset[str] | set[str]) -> Any:
+def without_fields(kind: RecordKind, content: Any, names: frozenset[str]) -> Any:
     """Return a content without some names. It is not changed, because it may be the record's own ``__dict__``."""
     if not kind.is_content(content) or names.isdisjoint(fields := kind.fields_in(content)):
         return content
@@ -67,7 +47,7 @@ def without_fields(kind: RecordKind, content: Any, names: frozenset[str] | set[s
     return content | {"__dict__": fields} if kind.code is Code.MODEL else fields
 
 
-def _without(fields: Fields, names: frozenset[str] | set[str]) -> Fields:
+def _without(fields: Fields, names: frozenset[str]) -> Fields:
     return {name: value for name, value in fields.copy().items() if name not in names}  # a thread may add one
 
 

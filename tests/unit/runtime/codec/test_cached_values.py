@@ -87,10 +87,6 @@ async def test_so_it_does_with_the_property_of_a_library(module: str) -> None:
     await require_new_taxes(decorator=f"{module}.cached_property")
 
 
-async def test_a_method_that_discards_the_value_does_not_make_it_last() -> None:
-    await require_new_taxes(more="def reset(self): self.__dict__.pop('tax', None)")
-
-
 @simulated
 async def test_a_checkpoint_does_not_keep_the_value() -> None:
     code = release(10)
@@ -101,14 +97,15 @@ async def test_a_checkpoint_does_not_keep_the_value() -> None:
 
 
 @simulated
-async def test_a_value_that_its_own_class_assigns_is_stored() -> None:
+async def test_an_assigned_value_lasts_for_one_activation() -> None:
     code = release(10, more="def exempt(self): self.tax = 0")
     async with cluster(1, hosts=[code]) as c:
         shop = c.ref(code.Shop, 1)
         await shop.fill()
         await shop.assign()
-        await c.node(0).stop(shop)
         assert await shop.taxes() == [0, 10]
+        await c.node(0).stop(shop)
+        assert await shop.taxes() == [10, 10]
 
 
 def loaded_by(code: Any, stored: bytes) -> Any:
