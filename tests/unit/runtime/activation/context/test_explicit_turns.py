@@ -346,9 +346,9 @@ class Tally(DurableActor[int]):
 
 
 @everywhere
-async def test_the_key_of_a_background_call_is_remembered_until_the_activation_ends(node: Node) -> None:
+async def test_the_key_of_a_background_call_outlasts_the_activation(node: Node) -> None:
     tally = node.ref(Tally, "visits")
     keyed = using(tally, idempotency_key="first")
     assert [await keyed.add(), await keyed.add()] == [1, 1]
     await node.stop(tally)
-    assert await keyed.add() == 2
+    assert await keyed.add() == 1
