@@ -9,7 +9,6 @@ References:
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
@@ -125,7 +124,6 @@ class RowUse:
         highest: See `Founding`.
         has_named_peers: See `Founding`.
         classes: See `Founding`.
-        number_at: See `Founding`.
     """
 
     register: Register | None = None
@@ -133,7 +131,6 @@ class RowUse:
     highest: int = 0
     has_named_peers: bool = False
     classes: frozenset[str] = frozenset()
-    number_at: Callable[[float], int] | None = None
 
 
 def alternatives_of(view: View) -> tuple[str, ...]:

@@ -76,10 +76,9 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
     timeout = _takeover_after(options.config, profile)
     classes = frozenset(hashlib.sha256(name.encode()).hexdigest()[:12] for name in node_store.durable_names)
 
-    if not options.has_store:
-        return RowUse(number_at=least_view_number)
-
     if options.split_brain == "store":
+        if not options.has_store:
+            return RowUse()
         store = await node_store.opened()
         start = _start_of_count(node_store)
         if hasattr(store, "cluster_register"):

@@ -1,4 +1,4 @@
-"""Where the counters behind `context.epoch` begin without a store, or in one that has lost them. No I/O.
+"""Where the counters behind `context.epoch` begin in a store that has lost them. No I/O.
 
 A durable actor's epoch is its row's version, which a restore takes back. A plain actor's rests on the view number,
 whose count is in a register, and so in neither a backup nor a copy. Other systems may remember higher epochs, and
@@ -7,15 +7,11 @@ uses anyway, so nothing else needs to know of the leap.
 
 A second restore leaps further only by the time that has passed since the first. That covers 1,000 saves of a row in
 each second, and one restart in each `MARGIN` seconds.
-
-Without a store, a generation's first view has the number of the second in which it is founded. That is higher than all
-earlier ones if the last cluster has lasted a second for each of its later views. Within one second, a node's count of
-activations decides. Nodes of every release derive their epochs from the view number, so they agree.
 """
 
 from __future__ import annotations
 
-__all__ = ["least_count", "least_version", "least_view_number"]
+__all__ = ["least_version", "least_view_number"]
 
 _ORIGIN = 1_704_067_200
 """The Unix time of 2024. It is later than that of the locks' fences, so view numbers do not overtake those."""
@@ -24,23 +20,10 @@ _SECONDS_MAX = 63 << 25
 """The greatest time that leaves room in the 31 bits of a view number."""
 
 
-_MILLISECOND_BITS = 20
-"""With these, the milliseconds take up to a quarter of the 32 bits that an epoch has for the count of activations."""
-
-
 def least_view_number(now: float) -> int:
     """Return the view number from which to count on at a Unix time, or 0 if the clock must be wrong."""
     seconds = int(now - _ORIGIN)
     return seconds if 0 < seconds < _SECONDS_MAX else 0
-
-
-def least_count(view_number: int, now: float) -> int:
-    """Return the count of activations from which a node goes on that gets a view at a Unix time.
-
-    It is 0 unless the view's number is about that time, so that the next cluster may begin with the same number.
-    """
-    seconds = now - _ORIGIN - view_number
-    return min(int(seconds * 1000), 1000) << _MILLISECOND_BITS if 0 <= seconds < 2 else 0
 
 
 def least_version(now: float) -> int:
