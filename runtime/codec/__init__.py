@@ -29,7 +29,7 @@ Stored data, and classes that change:
 
 * `state_format` stores and migrates a state. `outdated` has the stand-ins that ``migrate`` receives.
 * `unknown_fields` preserves the fields of newer code, and `former_names` follows renamed ones.
-* `merged_keys` and `whole_values` prevent silent losses. `cached_values` keeps cached properties out of states.
+* `merged_keys` and `whole_values` prevent silent losses. `cached_values` removes the values of cached properties.
 * `type_stamp` and `call_stamp` notice that a declared type has changed since a value was stored.
 * `value_bytes` puts a stamp or a class name into an encoded value.
 * `digests` recognizes equal arguments, for idempotency keys.

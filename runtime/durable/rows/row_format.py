@@ -18,12 +18,13 @@ from __future__ import annotations
 
 import functools
 import re
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import CodecError
 
 from ....actors.stored import declared_in
+from ...codec.cached_values import Place, cached_places, remove_cached
 from ...codec.factories import fields_with_factories
 from ...codec.records import derives
 from ...codec.reuse import KeptRecords, ReusingCodec
@@ -172,7 +173,7 @@ class RowFormat:
 
     def __init__(self, codec: Codec, form: StateForm, collections: Collection[str] = ()) -> None:
         """Combine the store's codec with the stored form of the class's state, and the names of its collections."""
-        self._codec = codec.without_cached
+        self._codec = codec
         self._form = form
         self._reusing_codec: ReusingCodec | None = None
         self.schema = form.schema
@@ -191,6 +192,8 @@ class RowFormat:
     def pack(self, state: Any, reminders: ReminderTable = NO_REMINDERS, kept: KeptRecords | None = None) -> bytes:
         """Encode a state, by default without reminders. The bytes of unchanged records are reused from `kept`.
 
+        A cached value that cannot be encoded is removed from its record, since its property can compute it again.
+
         Raises:
             CodecError: If a value cannot be encoded. The message gives its path within the state.
             TypeError: If the state has the wrong type or an undeclared field.
@@ -208,10 +211,25 @@ class RowFormat:
                 return with_reminders(row, reminders.encoded(self._codec.pack))
             return row
         except CodecError as error:
+            if self._remove_cached(state, lambda place, value: self._codec.refuses(value)):
+                return self.pack(state, reminders, kept)
             is_model = derives(state.__class__, "pydantic", "BaseModel")
             content = state if is_model else self._form.content(state)
             explanation = self._codec.explain(content, "self.state")
             raise type(error)(str(explanation)) from error
+
+    def remove_cached_since(self, state: Any, earlier: Callable[[], Any]) -> bool:
+        """Remove the cached values that a state has gained, and return whether there were any.
+
+        Args:
+            state: It is changed in place.
+            earlier: Returns a copy of the state as it was. It is called only if the state has cached values.
+        """
+        earlier_places = functools.cache(lambda: cached_places(earlier()))
+        return self._remove_cached(state, lambda place, value: place not in earlier_places())
+
+    def _remove_cached(self, state: Any, should_remove: Callable[[Place, object], bool]) -> bool:
+        return remove_cached(state, should_remove, includes_root=self._form.stores_cached_values)
 
     async def packs_to(self, state: Any, packed: bytes) -> bool:
         """Return whether ``pack(state) == packed``, without blocking the loop."""

@@ -118,7 +118,7 @@ class ValueFormat:
             raise TypeError(f"{self.what} holds {expected}, not {type(value).__qualname__}: {value!r:.100}")
         try:
             if type(value) is not self.of or not self._form.is_by_fields:
-                packed = store.codec.without_cached.pack([self.schema, value, key])
+                packed = store.codec.pack([self.schema, value, key])
                 if type(value) not in _WITHOUT_RECORDS:
                     packed = self._stamped(packed)
             elif key is None:
@@ -127,9 +127,7 @@ class ValueFormat:
                 packed = self._stamped(self._form.pack(store.codec, self.schema, value, key))
                 packed = with_class_name(packed, self.of.__name__)
         except CodecError:
-            raise CodecError(
-                f"{self.what} cannot store this: {store.codec.without_cached.explain(value, 'value')}"
-            ) from None
+            raise CodecError(f"{self.what} cannot store this: {store.codec.explain(value, 'value')}") from None
         if len(packed) > store.max_state_bytes:
             raise StoreError(
                 f"{self.what}: a value of {len(packed)} bytes is too large to store; keep it elsewhere and store its "
@@ -209,13 +207,13 @@ class ValueFormat:
         if type(value) is self.of:
             self._form.pack(codec, schema, value, None)
         else:
-            codec.without_cached.pack(value)
+            codec.pack(value)
 
     def _stored_fields(self, packed: bytes) -> object:
         """Return the stored fields of a subclass's instance, so that `migrate` gets them as for the declared class."""
         _, extension, _ = _msgpack.unpackb(packed, strict_map_key=False)
         code, payload = extension
-        parts = self._holder.store.codec.without_cached.unpack_stored(payload, for_migration=True)
+        parts = self._holder.store.codec.unpack_stored(payload, for_migration=True)
         fields: Any = outdated(
             code,
             parts,

@@ -7,6 +7,9 @@ blamed on the handler that made it, whatever runs alongside.
 
 That would make every read of a large state slow. There, only each handler's first steps are checked, and the state
 is compared with the last save before the next transaction. Once a change was found, all steps are checked.
+
+Reading a `functools.cached_property` of a nested record changes the encoding too. That is no fault of the handler, so
+the new cached value is just removed again.
 """
 
 from __future__ import annotations
@@ -16,6 +19,8 @@ from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import CodecError, StoreError
 
 from ...activation.messages.envelope import Envelope
 
@@ -68,6 +73,20 @@ class ReadGuard:
         size = len(self.cell.state.last_saved)
         return size <= LARGE_STATE or self.has_found_change or steps <= FIRST_STEPS + CHECKED_BYTES // size
 
+    def has_changed_since(self, snapshot: bytes) -> bool:
+        """Return whether the state differs from an encoding of it, after removing the cached values it has gained."""
+        state = self.cell.state
+        if state.snapshot() == snapshot:
+            return False
+        actor: Any = self.cell.actor
+        if actor is None:
+            return True
+        try:
+            had_cached_values = state.row_format.remove_cached_since(actor.state, partial(state.decoded, snapshot))
+        except StoreError, CodecError, TypeError:  # The snapshot does not decode. Undoing the change reports that.
+            return True
+        return not had_cached_values or state.snapshot() != snapshot
+
     def before_transaction(self) -> None:
         """Undo what unchecked steps have changed, so that the transaction which is about to begin does not save it."""
         cell = self.cell
@@ -75,7 +94,7 @@ class ReadGuard:
         state.has_unchecked_reads = False
         if state.has_background_work:  # The change may be that of a task, which must not be undone.
             return
-        if state.snapshot() != state.last_saved:
+        if self.has_changed_since(state.last_saved):
             self.has_found_change = True
             event = "a read_only handler or a callback changed the state; the change is undone"
             cell.host.log.error(event, actor=cell.name, handlers=sorted(self._steps))
@@ -156,7 +175,7 @@ class _WatchedTurn:
         """If a checked step has changed the state, undo that, or fail the transaction that is open alongside."""
         before = self._state_before_step
         self._state_before_step = None
-        if before is None or self._guard.cell.state.snapshot() == before:
+        if before is None or not self._guard.has_changed_since(before):
             return
         cell = self._guard.cell
         self._has_changed = True

@@ -68,7 +68,7 @@ class WatchedStep:
             if base == before:
                 return after
             versions = map(state.decoded, (base, before, after))
-            return state.row_format.pack(ThreeWayMerge(cell.store.codec.without_cached.pack).merged(*versions))
+            return state.row_format.pack(ThreeWayMerge(cell.store.codec.pack).merged(*versions))
 
         return apply
 
@@ -76,7 +76,7 @@ class WatchedStep:
         """Restore the state in place, because the suspended turn may hold parts of it."""
         cell = self._transaction.cell
         actor: Any = cell.actor
-        restored = self._parts.restore(cell.state.decoded(before), cell.store.codec.without_cached.pack)
+        restored = self._parts.restore(cell.state.decoded(before), cell.store.codec.pack)
         if restored is not actor.state:
             actor.state = restored
         if self._parts.has_replaced_any:  # The turn's later changes to such a part would be lost.

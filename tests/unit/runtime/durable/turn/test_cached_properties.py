@@ -1,4 +1,4 @@
-"""Every kind of handler can read a `cached_property`. Its value is never stored."""
+"""Every kind of handler can read a `cached_property`. A nested record's value is stored, and the state's own is not."""
 
 from __future__ import annotations
 
@@ -179,7 +179,7 @@ async def test_a_stream_that_reads_one_does_not_spoil_the_turn_beside_it(cls: An
 
 @both_states
 @simulated
-async def test_a_value_stays_in_memory_and_is_not_stored(cls: Any) -> None:
+async def test_a_nested_value_is_stored_and_that_of_the_state_is_not(cls: Any) -> None:
     async with cluster(1, hosts=[__name__]) as c:
         invoice = await issued(c, cls)
         tokens = await invoice.tokens()
@@ -187,7 +187,8 @@ async def test_a_value_stays_in_memory_and_is_not_stored(cls: Any) -> None:
         assert await invoice.tokens() == tokens
         state: Any = await c.read(invoice)
         saved = records_of(state)
-        assert [set(record.__dict__) & {"tax", "token"} for record in saved] == [set()] * 4
+        assert [set(record.__dict__) & {"tax", "token"} for record in saved] == [set(), {"token"}, {"token"}, {"token"}]
+        assert [record.token for record in saved[1:]] == tokens[1:]
 
 
 @both_states
