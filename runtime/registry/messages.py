@@ -7,10 +7,11 @@ sequence number that increases per sender and view, so a delayed message cannot 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
-from typing import Any, cast
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple, cast
 
 from .rows import RegistryRow, RowId, Version, rows_from_wire, rows_to_wire
+from .watch_log import WatchChanges, changes_from_wire, changes_to_wire
 
 BATCH = 100
 """The most rows in one message. Only a limited node gets a whole partition at once."""
@@ -111,13 +112,21 @@ class InSync:
     partitions: tuple[int, ...]
 
 
+class WatchAmendment(NamedTuple):
+    """The changes to a row's watches since its version `base`."""
+
+    base: Version
+    changes: WatchChanges
+
+
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Tells a follower to store these rows."""
+    """Tells a follower to store these rows. The watches of those that have an amendment need not be sent."""
 
     view: int
     seq: int
     rows: tuple[RegistryRow, ...]
+    amendments: Mapping[RowId, WatchAmendment] = field(default_factory=dict[RowId, WatchAmendment])
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +183,10 @@ def to_wire(message: Message, as_table: bool = False) -> list[Any]:
             return [code, view, [*partitions]]
         case Rows(view, seq, partition, rows, before, after):
             return [code, view, seq, partition, rows_to_wire(rows, as_table), before, after]
+        case Put(view, seq, rows, amendments) if amendments:
+            brief = [row.with_watches(()) if row.id in amendments else row for row in rows]
+            amended = [[*row_id, *base, changes_to_wire(changes)] for row_id, (base, changes) in amendments.items()]
+            return [code, view, seq, rows_to_wire(brief, as_table), amended]
         case Put(view, seq, rows):
             return [code, view, seq, rows_to_wire(rows, as_table)]
         case _:
@@ -199,7 +212,11 @@ def from_wire(parts: list[Any]) -> Message:
     if kind is Rows or kind is RunningRows:
         return kind(view, rest[0], rest[1], tuple(rows_from_wire(rest[2])), *rest[3:5])
     if kind is Put:
-        return Put(view, rest[0], tuple(rows_from_wire(rest[1])))
+        amendments = {
+            (name, path): WatchAmendment((number, count), changes_from_wire(changes))
+            for name, path, number, count, changes in (rest[2] if len(rest) > 2 else ())
+        }
+        return Put(view, rest[0], tuple(rows_from_wire(rest[1])), amendments)
     if kind is PutAck or kind is Forget:
         return kind(view, tuple(((name, path), (number, count)) for name, path, number, count in rest[0]))
     return kind(view, tuple(rest[0]))

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any
 
@@ -18,6 +18,7 @@ from ...actors.spawned import SPAWNED, display, is_spawned
 from ...actors.supervision import Restart
 from ...discovery.member import Identity
 from ...discovery.partitions.ring import key_hash, partition_of
+from .watch_log import StoredWatches
 
 RowId = tuple[str, str]
 """The class's name on the wire, and the actor's path."""
@@ -33,11 +34,11 @@ class Notes:
     Attributes:
         removed: The names of its declared children that were stopped permanently, and further texts; see
             `supervision.notes_format`.
-        watching: The actors that it watches: class name, key, and the last known node of a spawned actor.
+        watching: The actors that it watches; see `watch_log`.
     """
 
     removed: tuple[str, ...] = ()
-    watching: tuple[tuple[str, Any, str | None], ...] = ()
+    watching: StoredWatches = ()
 
     def to_wire(self) -> list[Any] | None:
         """Encode the notes as plain values; None in the common case that they are empty."""
@@ -89,6 +90,10 @@ class RegistryRow:
         """Return another version of this row."""
         fixed = self.id, self.spec, self.restart, self.parent, self.is_named, self.is_local, self.claim
         return RegistryRow(*fixed, host, version, ended, self.notes)
+
+    def with_watches(self, watches: StoredWatches) -> RegistryRow:
+        """Return the same version of this row with other watches."""
+        return replace(self, notes=replace(self.notes, watching=watches))
 
     @property
     def type_name(self) -> str:

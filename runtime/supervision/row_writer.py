@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 
 from ...actors.supervision import TEMPORARY
 from ..registry.rows import RegistryRow, RowId
+from ..registry.watch_log import changes_between
 from .notes_format import options_in
 from .spawn_state import SpawnState
 
@@ -37,8 +38,13 @@ class RowWriter:
         return self._host.background(self.write(state))
 
     async def write(self, state: SpawnState) -> None:
-        """Update an actor's row, and wait until all replicas have its current state."""
-        while (row := _outdated_row(state)) is not None:
+        """Update an actor's row, and wait until all replicas have the changes that were made before this call."""
+        # A write in flight may lack those, but the next one has them. To wait for later changes too would collect
+        # ever more waiting tasks, for as long as changes keep coming.
+        for _ in range(2):
+            row = _outdated_row(state)
+            if row is None:
+                return
             task = self._writes.get(row.id)
             if task is None:
                 task = self._host.background(self._write_once(state, row))
@@ -51,15 +57,20 @@ class RowWriter:
         spec = state.spec
         restart = state.restart
         me = self._registry.me
+        changes = changes_between(row.notes.watching, notes.watching)
         try:
             if me is not None:
                 new_row = replace(row, notes=notes, spec=spec, restart=restart)
                 is_redeclared = (spec, restart) != (row.spec, row.restart)
-                await self._registry.noted(new_row, me, is_redeclared=is_redeclared)
+                if changes is None or is_redeclared or not await self._registry.amend(new_row, me, changes):
+                    await self._registry.noted(new_row, me, is_redeclared=is_redeclared)
         finally:
             # Count it as written in any case, so that it is never retried. A write is refused only if this node's
             # incarnation no longer has the actor.
             if state.row is not None:
+                if changes is not None and state.row.notes.watching is not row.notes.watching:
+                    # The leader has sent its row meanwhile, which may lack earlier changes. The next write is whole.
+                    notes = replace(notes, watching=state.row.notes.watching)
                 state.row = replace(state.row, notes=notes, spec=spec, restart=restart)
             del self._writes[row.id]
 

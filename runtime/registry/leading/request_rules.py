@@ -33,6 +33,7 @@ from ..decisions import Ancestor, BetweenHosts, Effect, Gone, Located, Moved, No
 from ..move_marks import MoveMark
 from ..replicas import Replicas
 from ..rows import Notes, RegistryRow, RowId
+from ..watch_log import WatchChanges, with_changes
 from .lifecycle import ENDS_WITH_CHILDREN, RowLifecycle
 from .pending_rows import PendingRows, RowPhase
 from .start_orders import StartOrders
@@ -212,6 +213,14 @@ class RowRequestRules:
         spec, restart = declared or (row.spec, row.restart)
         updated = self._lifecycle.next_version(row, host=host)
         return self._lifecycle.replicate(replace(updated, notes=notes, spec=spec, restart=restart))
+
+    def amend_notes(
+        self, token: int, row_id: RowId, host: Identity, texts: tuple[str, ...], changes: WatchChanges
+    ) -> list[Effect]:
+        """Like `store_notes`, given the notes' texts and the changes to the watches that the row has."""
+        row = self._replicas.row(row_id)
+        watches = with_changes(() if row is None else row.notes.watching, changes)
+        return self.store_notes(token, row_id, host, Notes(texts, watches), None)
 
 
 def _is_named_child(row: RegistryRow, parent: ParentPath) -> bool:

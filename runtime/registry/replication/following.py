@@ -10,8 +10,9 @@ complete replica, from which the next view's leader can start.
 
 from __future__ import annotations
 
-from ..messages import Digests, FetchRows, Forget, InSync, Offer, Put, PutAck, Rows, Safe
-from ..rows import RowId, Version
+from ..messages import Digests, FetchRows, Forget, InSync, Offer, Put, PutAck, Rows, Safe, WatchAmendment
+from ..rows import RegistryRow, RowId, Version
+from ..watch_log import with_changes
 from .copying import ReplicaCopying
 from .effects import ReplicaEffect, SendToMember
 from .local_replicas import LocalReplicas, Replica
@@ -119,8 +120,8 @@ class ReplicaFollower:
             stored = replica.rows.get(row.id)
             if stored is not None and stored.version >= row.version:
                 acknowledged.append((row.id, stored.version))
-            elif is_new_message:
-                replica.put(row)
+            elif is_new_message and (whole := _with_its_watches(row, stored, message.amendments.get(row.id))):
+                replica.put(whole)
                 acknowledged.append((row.id, row.version))
         return [SendToMember(sender, PutAck(message.view, tuple(acknowledged)))] if acknowledged else []
 
@@ -131,3 +132,14 @@ class ReplicaFollower:
             if row is not None and row.ended is not None and row.version == version:
                 self._local.partitions[row.partition].drop(row.id)
         return []
+
+
+def _with_its_watches(
+    row: RegistryRow, stored: RegistryRow | None, amendment: WatchAmendment | None
+) -> RegistryRow | None:
+    """Complete a row of a `Put`. Return None if its amendment is to another version; the leader then sends it whole."""
+    if amendment is None:
+        return row
+    if stored is None or stored.version != amendment.base:
+        return None
+    return row.with_watches(with_changes(stored.notes.watching, amendment.changes))

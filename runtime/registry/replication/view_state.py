@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from ....discovery.member import View
+from ..messages import WatchAmendment
 from ..rows import RowId, Version
 from .holders import HolderRing
 
@@ -78,6 +79,7 @@ class ReplicationPeer:
         last_applied_seq: The sequence number of its latest `Put` or `Rows` that was applied. Lower ones are outdated.
         unacknowledged: The latest version of each row that was written here, and that it has yet to acknowledge.
         unsent_writes: The rows to send to it next.
+        amendments: For some of those, the changes to the watches that it has. A repeated write is sent whole.
         unsent_deletions: The deleted rows of which it has yet to be told.
     """
 
@@ -86,6 +88,7 @@ class ReplicationPeer:
     last_applied_seq: int = 0
     unacknowledged: dict[RowId, Version] = field(default_factory=dict[RowId, Version])
     unsent_writes: deque[RowId] = field(default_factory=deque[RowId])
+    amendments: dict[RowId, WatchAmendment] = field(default_factory=dict[RowId, WatchAmendment])
     unsent_deletions: list[tuple[RowId, Version]] = field(default_factory=list[tuple[RowId, Version]])
 
 

@@ -12,8 +12,9 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable
 
-from ..messages import BATCH, Digests, Forget, InSync, Put, PutAck, Safe
+from ..messages import BATCH, Digests, Forget, InSync, Put, PutAck, Safe, WatchAmendment
 from ..rows import RegistryRow, RowId
+from ..watch_log import changes_between
 from .effects import Committed, ReplicaEffect, SendToMember
 from .local_replicas import LocalReplicas
 from .view_state import ReplicationPeer, ReplicationState
@@ -97,16 +98,28 @@ class ReplicatedWrites:
         """Store a row, and queue it for the followers. Without followers, it is committed at once."""
         led = self._state.led[row.partition]
         assert led.is_acquired, "only the leader of an acquired partition writes"
+        amendment = self._amendment_for(row)
         self._local.partitions[row.partition].put(row)
         followers = self._state.followers(row.partition)
         for node in followers:
             peer = self._state.peers[node]
+            peer.amendments.pop(row.id, None)
+            if amendment is not None and row.id not in peer.unacknowledged and node not in led.out_of_sync:
+                peer.amendments[row.id] = amendment
             peer.unacknowledged[row.id] = row.version
             if node in led.out_of_sync:
                 led.withheld[row.id] = None
             else:
                 peer.unsent_writes.append(row.id)
         return [] if followers else [Committed(row.id, row.version)]
+
+    def _amendment_for(self, row: RegistryRow) -> WatchAmendment | None:
+        """Return how the watches of a row that is about to be written differ from the stored ones, if that is known."""
+        stored = self._local.row(row.id)
+        if stored is None:
+            return None
+        changes = changes_between(stored.notes.watching, row.notes.watching)
+        return None if changes is None else WatchAmendment(stored.version, changes)
 
     def forget(self, row: RegistryRow) -> None:
         """Delete a row whose end is committed, and queue the deletion for the followers.
@@ -133,7 +146,8 @@ class ReplicatedWrites:
         effects: list[SendToMember] = []
         for node, peer in state.peers.items():
             if peer.unsent_writes and (rows := self._take_batch(node)):
-                effects.append(SendToMember(node, Put(state.view_number, state.next_seq(), rows)))
+                amendments = {row.id: peer.amendments.pop(row.id) for row in rows if row.id in peer.amendments}
+                effects.append(SendToMember(node, Put(state.view_number, state.next_seq(), rows, amendments)))
             if peer.unsent_deletions:
                 effects.append(SendToMember(node, Forget(state.view_number, tuple(peer.unsent_deletions))))
                 peer.unsent_deletions.clear()

@@ -110,7 +110,7 @@ class NoticeDelivery:
         if state is None:
             self._supervision.ended_watches.add(watch.watcher, watch.target, [watch])
         elif state.watching is not None:
-            state.watching.pop(watch.target, None)
+            state.watching.discard(watch.target)
             self._supervision.row_writer.write_soon(state)
 
     def deliver_again(self, cell: Mailbox, envelope: Envelope) -> bool:

@@ -20,6 +20,7 @@ from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, SlicedWork, consume, run_to_end
 from ...transport import rpc
 from ..spawn_state import require_spawn_state, spawn_state_of
+from ..watched_actors import WatchedActors
 from .notices import NoticeDelivery
 from .registration import STALE_DELAY, STALE_DELAY_MAX, WatchRegistration
 from .watch_table import Watch, WatchTable
@@ -77,9 +78,9 @@ class WatcherSide:
         # A spawned watcher keeps the watch in its row, unless it has had the notice already.
         state = spawn_state_of(cell)
         if state is not None and table.find(watcher, target) is not None:
-            if not state.watching:
-                state.watching = {}
-            state.watching[target] = target_ref._node
+            if state.watching is None:
+                state.watching = WatchedActors()
+            state.watching.add(target, target_ref._node)
             await self._supervision.row_writer.write(state)
 
     async def _has_successor(self, watch: Watch) -> bool:
@@ -124,8 +125,8 @@ class WatcherSide:
         state = spawn_state_of(cell)
         if state is None:
             self._supervision.ended_watches.add(watcher, target, [] if watch is None else [watch])
-        elif state.watching and target in state.watching:
-            del state.watching[target]
+        elif state.watching and target in state.watching.nodes:
+            state.watching.discard(target)
             await self._supervision.row_writer.write(state)
 
     # ---- watchers that arrive or leave -----------------------------------------------------------
@@ -133,8 +134,8 @@ class WatcherSide:
     def resume(self, cell: Cell) -> None:
         """Restore the watches of a spawned actor that restarts on this node, from what its row had."""
         watcher = cell.actor_class.name, cell.key
-        watching = require_spawn_state(cell).watching or {}
-        for (type_name, key), node_hint in watching.items():
+        watching = require_spawn_state(cell).watching or WatchedActors()
+        for (type_name, key), node_hint in watching.nodes.items():
             ref = self._host.classes.ref_by_name(type_name, key, node_hint)
             watch = Watch(self.table.next_number(), ref, watcher=watcher, is_resumed=True)
             self.table.add(watch)

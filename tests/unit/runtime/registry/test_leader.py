@@ -29,6 +29,7 @@ from ringcast.runtime.registry.replication.effects import SendToMember
 from ringcast.runtime.registry.replication.holders import REPLICAS
 from ringcast.runtime.registry.replication.local_replicas import Replica
 from ringcast.runtime.registry.rows import Notes, RegistryRow, row_from_wire
+from ringcast.runtime.registry.watch_log import WatchChange
 from tests.unit.runtime.registry_model import World, a_row, view
 
 FIVE = ("a", "b", "c", "d", "e")
@@ -545,6 +546,21 @@ def test_an_actors_notes_are_stored_in_its_row() -> None:
     stale = world.ask(A.id, "noted", A.id, host, Notes())
     assert world.answers[stale] == Gone(None), "it runs elsewhere by now"
     assert world.leader(A.id) in world.holders_of(A.id)
+
+
+def test_changes_to_the_watches_are_added_to_those_of_the_row() -> None:
+    world = World(FIVE)
+    world.claim(A)
+    host: Identity = (str(world.host_of(A.id)), 1)
+    world.ask(A.id, "noted", A.id, host, Notes((), (("t:B", 1, None),)))
+    token = world.ask(A.id, "amended", A.id, host, ("gone",), (WatchChange("t:B", 2, None, has_begun=True),))
+    leader = world.members[world.leader(A.id)]
+    row = leader.replicas.row(A.id)
+    assert row is not None
+    assert row.notes.to_wire() == [["gone"], [["t:B", 1, None], ["t:B", 2, None]]]
+    assert token not in world.answers, "not before all replicas have it"
+    unknown = ("t:A", "/unknown")
+    assert world.answers[world.ask(unknown, "amended", unknown, host, (), ())] == Gone(None)
 
 
 def test_a_notes_request_is_answered_during_placement_and_removal() -> None:

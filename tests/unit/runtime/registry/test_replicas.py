@@ -9,10 +9,22 @@ import pytest
 from ringcast.discovery.features import MACHINE
 from ringcast.discovery.member import View
 from ringcast.discovery.partitions.ring import HashRing
-from ringcast.runtime.registry.messages import Digests, Forget, InSync, Offer, OfferAck, Put, PutAck, Rows
+from ringcast.runtime.registry.messages import (
+    Digests,
+    Forget,
+    InSync,
+    Offer,
+    OfferAck,
+    Put,
+    PutAck,
+    Rows,
+    from_wire,
+    to_wire,
+)
 from ringcast.runtime.registry.replicas import REPEAT, Replicas
 from ringcast.runtime.registry.replication.effects import Acquired, Committed, SendToMember
 from ringcast.runtime.registry.replication.holders import LOSSES_KEPT
+from ringcast.runtime.registry.watch_log import WatchChange, with_changes
 from tests.unit.runtime.registry_model import World, a_row, view
 
 ROW = replace(a_row("/a"), version=(1, 1))
@@ -160,3 +172,34 @@ def test_a_lost_partition_is_not_reported_again_at_the_next_loss() -> None:
     assert first
     assert second
     assert first.isdisjoint(second)
+
+
+@pytest.mark.parametrize("has_base", [True, False])
+def test_a_follower_gets_only_the_changes_to_the_watches_that_it_has(has_base: bool) -> None:
+    def put(effects: list[SendToMember]) -> Put:
+        [sent] = effects
+        message = from_wire(to_wire(sent.message))
+        assert isinstance(message, Put)
+        return message
+
+    leader, follower = member(LEADER), a_follower()
+    leader.receive(Offer(1, {PARTITION: (0, 0)}, ()), FOLLOWER, 0.0)
+    leader.receive(OfferAck(1), FOLLOWER, 0.0)
+    leader.receive(InSync(1, (PARTITION,)), FOLLOWER, 0.0)
+    first = ROW.with_watches((("t:B", 1, None), ("t:B", 2, None)))
+    leader.write(first)
+    whole = put(leader.flush())
+    if has_base:
+        follower.receive(whole, LEADER, 0.0)
+    leader.receive(PutAck(1, ((ROW.id, ROW.version),)), FOLLOWER, 0.0)
+
+    changes = WatchChange("t:B", 1, None, has_begun=False), WatchChange("t:B", 3, None, has_begun=True)
+    leader.write(replace(first, version=(1, 2)).with_watches(with_changes(first.notes.watching, changes)))
+    brief = put(leader.flush())
+    assert brief.rows[0].notes.watching == ()
+    assert bool(follower.receive(brief, LEADER, 0.0)) == has_base
+    if not has_base:
+        follower.receive(put(leader.tick(REPEAT)), LEADER, REPEAT)
+    row = follower.row(ROW.id)
+    assert row is not None
+    assert [*row.notes.watching] == [("t:B", 2, None), ("t:B", 3, None)]
