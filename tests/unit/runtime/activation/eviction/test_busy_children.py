@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, ChildSpec, Node, RoundRobin, Supervisor, props, tell, using
-from ringcast.testing import cluster, simulated
+from ringcast import Actor, ChildSpec, DurableActor, Labels, Node, RoundRobin, Supervisor, props, tell, using
+from ringcast.testing import Quality, cluster, simulated
 
 HERE = [__name__]
 NAMES = "abcd"
@@ -34,6 +34,18 @@ class Model(Actor, name="busy.Model"):
 class Models(Supervisor, name="busy.Models"):
     def children(self) -> list[ChildSpec]:
         return [ChildSpec(props(Model), name) for name in NAMES]
+
+
+class Sender(DurableActor[int], name="busy.Sender", placement=Labels(role="sender")):
+    async def send(self, pool: Any) -> None:
+        self.state = 1
+        for number in range(4):
+            await tell(pool.answer, number, 0)
+        await asyncio.sleep(5)
+
+
+class Narrow(Model, name="busy.Narrow", mailbox=2):
+    pass
 
 
 async def start_tree(node: Node) -> list[Any]:
@@ -106,3 +118,32 @@ async def test_a_new_caller_tells_no_actor_of_a_per_node_pool_on_a_leaving_node(
         await caller.run(call)
         await leaving
         await c.until(lambda: sorted(finished) == list(range(20)), 20, "all tells have run")
+
+
+@pytest.mark.parametrize("leaver", [0, 1])
+@pytest.mark.parametrize("where", ["on the wire", "at their sender"])
+@simulated
+async def test_tells_on_their_way_reach_a_per_node_pool_before_its_node_leaves(leaver: int, where: str) -> None:
+    async def call(node: Node) -> None:
+        await asyncio.gather(*(tell(pool.answer, number, 0) for number in range(count)))
+
+    count = 4 if where == "on the wire" else 60
+    async with cluster(2, hosts=HERE) as c:
+        caller = await c.add(hosts=[])
+        pool = await caller.run(lambda node: node.pool(props(Narrow), per_node=1, route=RoundRobin()))
+        await asyncio.sleep(1)
+        await c.degrade(caller, leaver, Quality(delay=0.1))
+        await asyncio.gather(caller.run(call), c.leave(leaver))
+        await c.until(lambda: sorted(finished) == list(range(count)), 20, "all tells have run")
+
+
+@simulated
+async def test_the_tells_of_a_turn_that_is_saved_after_a_leave_go_to_the_remaining_actors_of_a_pool() -> None:
+    async with cluster(2, hosts=HERE, labels={"role": "model"}) as c:
+        sender = await c.add(labels={"role": "sender"})
+        pool = await sender.run(lambda node: node.pool(props(Model), per_node=1, on=Labels(role="model")))
+        await asyncio.sleep(1)
+        await tell(c.ref(Sender, 1).send, pool)
+        await asyncio.sleep(1)
+        await c.leave(1)
+        await c.until(lambda: sorted(finished) == list(range(4)), 20, "all tells have run")
