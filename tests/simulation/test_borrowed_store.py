@@ -12,7 +12,7 @@ import pytest
 
 from ringcast import ConfigError, DurableActor, Labels, Node, NodeConfig, StoreError, handler, job, own_node
 from ringcast.discovery.features import CODE
-from ringcast.runtime.stores import MemoryStore
+from ringcast.runtime.stores import Claim, MemoryStore
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 from tests.borrowing import simulated_lending
 
@@ -333,6 +333,31 @@ async def test_workers_stop_if_the_hub_returns_with_an_older_copy_of_its_store()
             assert isinstance(error, StoreError)
             assert "has come back in an older state" in str(error)
         assert [node.node.ready for node in c.nodes] == [True, False, False]
+
+
+@pytest.mark.parametrize("evidence", ["it has only loaded", "another has loaded its last write"])
+@simulated(limit=400)
+async def test_a_worker_that_has_seen_newer_data_than_the_hub_returns_with_stops(evidence: str) -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub = await lab(c, 1, hosts=[])
+        first, last = c.node(1).ref(Tally, 0), c.node(1).ref(Tally, 1)
+        await asyncio.gather(first.add(1), last.add(1))
+        backup = copy.deepcopy(c.sim.store._rows)
+        await first.add(2)
+        await last.add(2)
+        if evidence == "it has only loaded":
+            await c.leave(1)
+            await c.start(1)
+            assert await c.node(1).ref(Tally, 0).read() == [1, 2]
+        await c.leave(hub)
+        c.sim.store._rows = backup
+        if evidence == "another has loaded its last write":  # as the hub does, if that key moves to it
+            [row] = [id for id in backup if id.endswith('Tally",1]')]
+            await c.sim.store.claim(Claim(row, "another", 1, "hub"))
+        await c.start(hub)
+        with pytest.raises(StoreError, match="has come back in an older state"):
+            await c.node(1).ref(Tally, 0).add(3)
+        assert not c.node(1).node.ready
 
 
 @simulated(limit=400)

@@ -55,7 +55,11 @@ class BorrowedStore:
     async def claim(self, claim: Claim) -> Claimed | None:
         """See `Store`."""
         fields = await self._ask("claim", claim.id, claim.lineage, claim.view, claim.owner)
-        return None if fields is None else Claimed(*fields)
+        if fields is None:
+            return None
+        claimed = Claimed(*fields)
+        self.line.note_version(claim.id, claimed.ver)
+        return claimed
 
     async def write(self, write: Write) -> Written:
         """See `Store`."""
@@ -95,7 +99,7 @@ class BorrowedStore:
         outcome, why = fields
         if outcome != Outcome.COMMITTED.value:
             return Written(Outcome(outcome), why and f"on {self.lenders.last_name}, {why}")
-        self.line.last_write = write.id, write.ver + 1
+        self.line.note_version(write.id, write.ver + 1)
         return COMMITTED
 
     # ---- replies, reminders and items ------------------------------------------------------------

@@ -1,14 +1,16 @@
 """`LenderLine`: carries a borrower's requests to the lender in batches, and repeats those that get no answer.
 
 Before its first batch to each incarnation of a lender, the borrower *meets* it. That checks that the lender is not
-limited, that its file is the one that was opened, and that the file has this node's last write. The lender then also
-registers as a user of the borrower's rows, so that another cluster on its machine is refused them.
+limited, that its file is the one that was opened, and that the file has this node's last claims and writes. The lender
+then also registers as a user of the borrower's rows, so that another cluster on its machine is refused them.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Mapping
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Final
 
 from ringcast._timing.clock import monotonic
@@ -39,6 +41,12 @@ BATCHES_AT_ONCE: Final = 2
 
 BATCH_MAX: Final = 512
 
+KNOWN: Final = 500
+"""The number of rows whose versions show a rollback. One is too few, because another node's claim raises it again."""
+
+ROW_ID_BYTES: Final = 4096
+"""More than the bytes of any row's id."""
+
 
 class NoAnswerFromLender(StoreError):
     """A request or its answer was lost. Its certainty says whether the lender may have got it."""
@@ -49,14 +57,14 @@ class LenderLine:
 
     Attributes:
         store_id: The id of the store, once a lender has been met.
-        last_write: The row of this node's last committed write, and the version that this gave it.
         batches: Sends packed requests. It makes one attempt, and only to a lender that `is_ready`.
     """
 
     def __init__(self, lenders: Lenders, node_calls: NodeCalls, *, patience: float, max_message_bytes: int) -> None:
         """Create the line. A request waits `patience` seconds for the lender."""
         self.store_id = ""
-        self.last_write: tuple[str, int] | None = None
+        self._versions = OrderedDict[str, int]()
+        """The versions that this node's last claims and writes have given their rows. The newest is last."""
         self._is_open = False
         self._lenders = lenders
         self._node_calls = node_calls
@@ -88,6 +96,13 @@ class LenderLine:
         """Refuse further requests, and wait for those that are queued."""
         self._is_open = False
         await self.batches.end()
+
+    def note_version(self, id: str, version: int) -> None:
+        """Remember the version that a committed claim or write has given a row."""
+        self._versions[id] = version
+        self._versions.move_to_end(id)
+        if len(self._versions) > KNOWN:
+            self._versions.popitem(last=False)
 
     async def wait_for_lender(self) -> None:
         """Return once a lender is a member; see `Lenders.wait` for errors."""
@@ -153,7 +168,7 @@ class LenderLine:
             if self.store_id not in ("", store_id):
                 raise replaced_error(f"the SQLite store of {name_of(lender)}", store_id, self.store_id)
             self.store_id = store_id
-            await self._require_last_write(lender)
+            await self._require_known_versions(lender)
             self._met = lender.identity
 
     def _require_full_rights(self, lender: Member) -> None:
@@ -161,18 +176,18 @@ class LenderLine:
             self._lenders.reject(lender)
             raise _no_answer(lender, "it is limited, and may not lend a store", NOT_SENT)
 
-    async def _require_last_write(self, lender: Member) -> None:
+    async def _require_known_versions(self, lender: Member) -> None:
         """Refuse a file that was replaced by an older copy of itself, whose id is the same."""
-        if self.last_write is None:
-            return
-        id, version = self.last_write
-        request = wire.pack_request("read_row_starts", ([id, FLOOR], "", 0), {})
-        rows = [Row(*fields) for fields in await self._exchange_one(lender, request, ANSWER_TIMEOUT)]
-        versions = {row.id: row.ver for row in rows}
-        found = versions.get(id, versions.get(FLOOR, 0))  # The floor covers the rows that were removed.
-        if found < version:
-            self._rollback = f"{id} has version {found}, although this node has written version {version}"
-            raise rolled_back_error(f"the SQLite store of {name_of(lender)}", self._rollback)
+        known = dict(self._versions)
+        for ids in batched(known, max(self._part_bytes // ROW_ID_BYTES, 1), strict=False):
+            request = wire.pack_request("read_row_starts", ([*ids, FLOOR], "", 0), {})
+            rows = [Row(*fields) for fields in await self._exchange_one(lender, request, ANSWER_TIMEOUT)]
+            versions = {row.id: row.ver for row in rows}
+            for id in ids:
+                found = versions.get(id, versions.get(FLOOR, 0))  # The floor covers the rows that were removed.
+                if found < known[id]:
+                    self._rollback = f"{id} has version {found}, and had {known[id]}"
+                    raise rolled_back_error(f"the SQLite store of {name_of(lender)}", self._rollback)
 
     # ---- one attempt -----------------------------------------------------------------------------
 
