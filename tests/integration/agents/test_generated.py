@@ -23,9 +23,6 @@ from tests.unit.runtime.durable.workflows.chats import credential
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")]
 
-RUN = "5f0c1e9ab7d24c38a6e1f04b9d72c853"
-"""The idempotency key of each run. A client finds the run by it too."""
-
 CHANGES = "", "rename order", "rename refund", "parameter", "move approval", "no approvals"
 
 DESKS = *LIBRARIES, "tool_node", "called_tool_node", "pydantic_ai without steps", "openai_agents without steps"
@@ -41,11 +38,11 @@ def library(request: pytest.FixtureRequest) -> str:
 
 
 def handle(c: Any, key: str) -> RunHandle[str]:
-    return RunHandle(c.ref(Desk, key).answer, RUN)
+    return RunHandle(c.ref(Desk, key).answer, "run")
 
 
 async def begin(c: Any, key: str, prompt: str) -> RunHandle[str]:
-    return await start(using(c.ref(Desk, key), idempotency_key=RUN).answer, prompt)
+    return await start(using(c.ref(Desk, key), idempotency_key="run").answer, prompt)
 
 
 async def restart(c: Any, library: str, change: str) -> None:

@@ -5,13 +5,11 @@ for everybody who may call the workflow. Idempotency keys can, so it depends on 
 
 =========================  ==========================================================================================
 a full member              all keys
-a client, a limited node   its own keys, and the random keys with which a member has started a run that has a handle
-an HTTP user               the random keys of such runs of members, and of the client on which the gateway runs
+a client, a limited node   its own keys, and those with which a member has started a run that has a handle
+an HTTP user               the keys of such runs of members, and of the client on which the gateway runs
 =========================  ==========================================================================================
 
-A run *has a handle* if it was begun with ``start``, or if its workflow has ``keep=``. A key counts as *random* if it
-contains a UUID or 32 hexadecimal digits, as the ids of jobs, steps and sent messages do. A run's id is its key, so only
-the form of an id can tell a caller that was given it from one that has guessed ``order-17``.
+A run *has a handle* if it was begun with ``start``, or if its workflow has ``keep=``.
 
 A limited node that hosts actors also finds the children of workflows, whose parents may have moved to it.
 """
@@ -32,7 +30,7 @@ from ....activation.messages.idempotency import IdempotentCall
 from ...rows.row_names import reply_key
 from ...turn.stored_errors import mark_final, rebuild_error
 from ..history.archive import ArchivedRun, find_archived, stored_outcome
-from ..history.keys import FOR_HTTP_USER, archive_item, bare_key, can_be_shared, id_of, is_unique_id, key_item
+from ..history.keys import FOR_HTTP_USER, archive_item, bare_key, id_of, is_of_member, is_unique_id, key_item
 from ..history.records import RunMetadata, keys_of
 from ..lifecycle.run import WorkflowRun
 
@@ -42,11 +40,6 @@ if TYPE_CHECKING:
 
 MEMBER = ""
 """The prefix of the stored idempotency keys of full members: they have none."""
-
-_KEY_ADVICE = (
-    ". A node's idempotency key finds its run for other callers only if that contains a UUID: "
-    "have the node use such a key, or pass on the handle that start() returns"
-)
 
 
 class StoredReply(NamedTuple):
@@ -172,7 +165,8 @@ class _Search:
         """The id as a stored idempotency key of the caller's own."""
         self._shared_keys: list[str] = []
         """The id as the keys of others, by which a caller that is no member may find a run that has a handle."""
-        if not self._is_member and can_be_shared(id):
+        # An id that carries an owner's prefix itself would otherwise reach that owner's runs.
+        if not self._is_member and is_of_member(id):
             self._shared_keys = [sharer + id for sharer in sharing_prefixes]
 
     async def find(self) -> Found | None:
@@ -268,15 +262,15 @@ class _Search:
 def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
     """Return the id to tell the sender of `envelope` for a run whose stored idempotency key is `key`.
 
-    With ``overlap="skip"`` a caller can join the run of somebody else, whose key would not find it, and which the
-    caller must not learn. It then gets the unique id.
+    With ``overlap="skip"`` a caller can join the run of another client, whose key it must not learn. It then gets the
+    unique id.
     """
     prefix = key_prefix_of(envelope)
-    may_know_key = key is not None and (can_be_shared(key) or (prefix is not None and key.startswith(prefix)))
+    may_know_key = key is not None and (is_of_member(key) or (prefix is not None and key.startswith(prefix)))
     return id_of(unique_id, key if may_know_key else None)
 
 
-def unknown_run(cell: TransactionalCell, handler: Message, id: object, advice: str = "") -> BaseException:
+def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseException:
     """Return the `UnknownRun` for an id that finds nothing. It is marked as final, so a handle does not ask again."""
     if is_job_class(cell.actor_class.actor.cls):
         what = (
@@ -288,14 +282,13 @@ def unknown_run(cell: TransactionalCell, handler: Message, id: object, advice: s
             f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is "
             f"not kept any more. @handler(keep=…) keeps runs for longer"
         )
-    return mark_final(cell.error(UnknownRun, handler, what + advice, NOT_SENT))
+    return mark_final(cell.error(UnknownRun, handler, what, NOT_SENT))
 
 
-def run_not_found(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> BaseException:
+def run_not_found(runner: WorkflowRunner, handler: Message, id: object) -> BaseException:
     """Return the error for an id that `find_run` has not found. It says whether a job may wait in a backlog."""
     cell = runner.cell
-    may_be_guessed = isinstance(id, str) and key_prefix_of(envelope) != MEMBER and not can_be_shared(id)
-    error = unknown_run(cell, handler, id, _KEY_ADVICE if may_be_guessed else "")
+    error = unknown_run(cell, handler, id)
     if runner.node.run_queues.short_jobs.is_slowing_delivery(cell.actor_class):
         vars(error)[DELIVERY_IS_SLOWED] = True
     return error

@@ -102,7 +102,7 @@ async def _require_run(runner: WorkflowRunner, id: object, call: Envelope) -> Fo
     """Return the run that a request names, or raise `UnknownRun`."""
     found = await find_run(runner, call.message, id, call)
     if found is None:
-        raise run_not_found(runner, call.message, id, call)
+        raise run_not_found(runner, call.message, id)
     return found
 
 

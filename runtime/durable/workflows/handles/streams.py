@@ -125,7 +125,7 @@ class RunStreams:
                 yield answer
             return
         if found is None:
-            _fail(envelope, run_not_found(self._runner, handler, id, envelope))
+            _fail(envelope, run_not_found(self._runner, handler, id))
             return
         if operation == "result":
             async for answer in self._result(envelope, handler, found, answers_at_once=option == AT_ONCE):

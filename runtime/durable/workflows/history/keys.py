@@ -53,7 +53,6 @@ _AGE_DIGITS = 14
 _LAST_MICROSECOND = 16**_AGE_DIGITS - 1
 
 _UNIQUE_ID = re.compile("[0-9a-f]{32}")
-_RANDOM_PART = re.compile("[0-9a-f]{32}|[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 _OWNER_PREFIX = re.compile("(?:client|node) [^:]*: ")
 _KEY_OF_HTTP_USER = re.compile("http [0-9a-f]{64}")
 _STATUS_ENTRY = re.compile("!(?P<status>[qrwbdfc])(?P<place>[0-9a-f]{46})(?P<id_digest>[0-9a-f]{8})(?P<extent>.*)")
@@ -71,14 +70,6 @@ def is_unique_id(text: str) -> bool:
 def is_of_member(key: str) -> bool:
     """Return whether a stored idempotency key is a full member's, and not a client's, a limited node's or a user's."""
     return _OWNER_PREFIX.match(key) is None and _KEY_OF_HTTP_USER.fullmatch(key) is None
-
-
-def can_be_shared(key: str) -> bool:
-    """Return whether a key has no owner's prefix, and contains a UUID or 32 hexadecimal digits.
-
-    Somebody who presents such a key is taken to have been given it. Any other key may have been guessed.
-    """
-    return is_of_member(key) and _RANDOM_PART.search(key) is not None
 
 
 def bare_key(key: str) -> str:

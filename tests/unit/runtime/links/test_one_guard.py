@@ -53,9 +53,6 @@ from ringcast.stores import MemoryStore
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import WAIT_LIMIT, eventually, gates, new_cluster
 
-RUN_KEY = "5f0c1e9ab7d24c38a6e1f04b9d72c853"
-"""An idempotency key of a node by which others may find its run."""
-
 pytestmark = [pytest.mark.slow, pytest.mark.smoke]
 
 DATA = "the data"
@@ -229,7 +226,7 @@ HANDLERS = (
 
 async def asking(vault: Vault) -> RunHandle[None]:
     """Start a run, and return once both of its approvals wait."""
-    run = await start(using(vault, idempotency_key=RUN_KEY).ask)
+    run = await start(using(vault, idempotency_key="shared").ask)
     async with asyncio.timeout(WAIT_LIMIT):
         while len(await run.approvals()) < 2:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
@@ -275,13 +272,13 @@ def through(caller: Any) -> Callable[[str, str], Awaitable[object]]:
             case "start":
                 return await start(ref.export) and DATA
             case "status" | "steps" | "outcome" | "cancel" | "result":
-                return await getattr(RunHandle(ref.export, RUN_KEY), operation)() and DATA
+                return await getattr(RunHandle(ref.export, "shared"), operation)() and DATA
             case "follow":
-                return "".join([event.item async for event in RunHandle(ref.export, RUN_KEY).follow()])
+                return "".join([event.item async for event in RunHandle(ref.export, "shared").follow()])
             case "approvals":
-                return next(one.request for one in await RunHandle(ref.ask, RUN_KEY).approvals() if one.name == "open")
+                return next(one.request for one in await RunHandle(ref.ask, "shared").approvals() if one.name == "open")
             case "approve" | "deny":
-                return await getattr(RunHandle(ref.ask, RUN_KEY), operation)("open") or DATA
+                return await getattr(RunHandle(ref.ask, "shared"), operation)("open") or DATA
             case "pending":
                 return key in [one.key async for one in caller.approvals(Vault)] and DATA
             case "runs":
@@ -316,13 +313,13 @@ def blocking(client: BlockingClient) -> Callable[[str, str], Awaitable[object]]:
             case "start":
                 return client.start(ref.export) and DATA
             case "status" | "steps" | "outcome" | "cancel" | "result":
-                return client.call(getattr(RunHandle(ref.export, RUN_KEY), operation)) and DATA
+                return client.call(getattr(RunHandle(ref.export, "shared"), operation)) and DATA
             case "follow":
-                return "".join(event.item for event in client.stream(RunHandle(ref.export, RUN_KEY).follow))
+                return "".join(event.item for event in client.stream(RunHandle(ref.export, "shared").follow))
             case "approvals":
-                return client.call(RunHandle(ref.ask, RUN_KEY).approvals)[0].request
+                return client.call(RunHandle(ref.ask, "shared").approvals)[0].request
             case "approve" | "deny":
-                return client.call(getattr(RunHandle(ref.ask, RUN_KEY), operation), "open") or DATA
+                return client.call(getattr(RunHandle(ref.ask, "shared"), operation), "open") or DATA
             case "tell":
                 client.tell(ref.note)
                 return None
@@ -353,7 +350,7 @@ def over_http(browser: httpx.AsyncClient) -> Callable[[str, str], Awaitable[obje
         }.get(operation)
         method, path = "POST", f"/Vault/{key}/{HANDLERS[operation]}"
         if operation in RUN_OPERATIONS[1:]:
-            method, path = "DELETE" if operation == "cancel" else "GET", f"{path}/runs/{RUN_KEY}"
+            method, path = "DELETE" if operation == "cancel" else "GET", f"{path}/runs/shared"
         if operation in APPROVAL_OPERATIONS:
             method, path = "GET" if operation == "approvals" else "POST", f"{path}?{operation}=open"
         response = await browser.request(method, path, headers=headers)
@@ -467,7 +464,7 @@ class Site:
         if operation in (*APPROVAL_OPERATIONS, "pending"):
             await asking(vault)
         elif operation in (*RUN_OPERATIONS[1:], "runs"):
-            await start(using(vault, idempotency_key=RUN_KEY).export)
+            await start(using(vault, idempotency_key="shared").export)
             await gates.entered(key)
         self.store.gate = key if meanwhile and operation not in HANDLERS else None
         self.asked.clear()
@@ -563,11 +560,11 @@ async def test_a_limited_node_cannot_answer_what_is_not_exposed_by_any_kind_of_m
         limited = await site.joined(secret=site.credential("node", "edge", "Vault.*"))
         run = await asking(site.owner.ref(Vault, "k"))
         vault = limited.ref(Vault, "k")
-        handle = RunHandle(vault.ask, RUN_KEY)
+        handle = RunHandle(vault.ask, "shared")
         assert [one.name for one in await handle.approvals()] == ["open"]
         with pytest.raises(ApprovalClosed, match="expose=True"):
             await handle.approve("closed")
-        await tell(getattr(vault, "ask#approve"), RUN_KEY, "closed", None, "the boss", "token")
+        await tell(getattr(vault, "ask#approve"), "shared", "closed", None, "the boss", "token")
         await handle.approve("open")  # it comes behind the tell
         assert [one.name for one in await run.approvals()] == ["closed"]
 

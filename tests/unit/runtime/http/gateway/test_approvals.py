@@ -10,9 +10,6 @@ from ringcast import ActorName, Decision, DurableActor, Node, NodeConfig, handle
 from ringcast.http import gateway
 from tests.unit.runtime.places import WAIT_LIMIT, new_cluster
 
-SHARED = "5f0c1e9ab7d24c38a6e1f04b9d72c853"
-"""An idempotency key of a node by which others may find its run."""
-
 SLY = "a/b?c=<d>"
 
 
@@ -32,13 +29,13 @@ async def test_a_user_confirms_what_is_exposed_under_their_own_name() -> None:
 
     config = NodeConfig(task_slots=0, drain_timeout=0.5)
     async with Node(cluster=new_cluster(), discovery=[], store="memory:", hosts=[__name__], config=config) as node:
-        run = await start(using(node.ref(Order, "a"), idempotency_key=SHARED).refund)
+        run = await start(using(node.ref(Order, "a"), idempotency_key="r").refund)
         async with asyncio.timeout(WAIT_LIMIT):
             while len(await run.approvals()) < 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
         app = httpx.ASGITransport(gateway(node, [Order], authenticate=lambda request: "ann", authorize=authorize))
         async with httpx.AsyncClient(transport=app, base_url="http://shop") as web:
-            address = f"/Order/a/refund/runs/{SHARED}"
+            address = "/Order/a/refund/runs/r"
             [shown] = (await web.get(address, params={"approvals": "true"})).json()
             assert (shown["name"], shown["request"], shown["deadline"]) == (SLY, {"cents": 950}, None)
             attempts: list[tuple[dict[str, str], bytes, int]] = [

@@ -6,7 +6,6 @@ import asyncio
 import hashlib
 import json
 import threading
-import uuid
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
 
@@ -167,13 +166,11 @@ async def test_what_is_made_up_is_refused(web: httpx.AsyncClient) -> None:
 async def test_a_user_finds_no_run_by_the_key_of_another_user_or_of_an_ask(
     web: httpx.AsyncClient, caller: Node | Client
 ) -> None:
-    asked, random = uuid.uuid4().hex, f"order-{uuid.uuid4()}"
-    await using(caller.ref(Chat, "a"), idempotency_key=asked).quick()
-    for key in (random, "order-17"):
-        await (await start(using(caller.ref(Chat, "a"), idempotency_key=key).quick)).result()
+    await using(caller.ref(Chat, "a"), idempotency_key="asked").quick()
+    await (await start(using(caller.ref(Chat, "a"), idempotency_key="started").quick)).result()
     await web.post("/api/Chat/a/quick", headers={"user": "eve", "Idempotency-Key": "k"} | TELL)
     stored = f"http {hashlib.sha256(ascii(('eve', 'k')).encode()).hexdigest()}"
-    for id, status in [(stored, 404), (asked, 404), ("order-17", 404), (random, 200)]:
+    for id, status in [(stored, 404), ("asked", 404), ("started", 200)]:
         assert (await web.get(f"/api/Chat/a/quick/runs/{id}", headers={"user": "bob"})).status_code == status
 
 

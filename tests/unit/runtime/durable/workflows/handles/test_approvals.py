@@ -32,9 +32,6 @@ from ringcast.runtime.durable.workflows.history.records import StepRecord
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.durable.workflows.chats import credential
 
-SHARED = "5f0c1e9ab7d24c38a6e1f04b9d72c853"
-"""An idempotency key of a node by which others may find its run."""
-
 DAYS = timedelta(days=3)
 
 
@@ -201,8 +198,8 @@ async def test_the_steps_of_a_client_leave_out_what_is_not_exposed() -> None:
     async with cluster(2) as c:
         client = await c.client(credential=credential("ann"))
         for key, expose in enumerate((False, True)):
-            run = await start(using(c.ref(Order, key), idempotency_key=SHARED).refund, 1, expose)
-            of_client = RunHandle(client.ref(Order, key).refund, SHARED)
+            run = await start(using(c.ref(Order, key), idempotency_key="r").refund, 1, expose)
+            of_client = RunHandle(client.ref(Order, key).refund, "r")
             for _ in ("waiting", "ended"):
                 await asyncio.sleep(5)
                 assert [step.name for step in await run.steps()] == ["refund"]
@@ -221,14 +218,14 @@ async def test_a_client_reaches_only_what_is_exposed_and_answers_under_its_own_n
         async with cluster(2, authorize=authorize) as c:
             ann, bob = [(await c.client(credential=credential(name))).ref(Order, 1) for name in ("ann", "bob")]
             own = await start(ann.refund)
-            shared = await start(using(c.ref(Order, 1), idempotency_key=SHARED).refund, 1, True)
+            shared = await start(using(c.ref(Order, 1), idempotency_key="s").refund, 1, True)
             await asyncio.sleep(5)
             assert await own.approvals() == []
             with pytest.raises(ApprovalClosed, match="expose=True"):
                 await own.approve("refund")
             with pytest.raises(NotAllowed):
-                await RunHandle(bob.refund, SHARED).approve("refund")
-            [pending] = await RunHandle(ann.refund, SHARED).approvals()
+                await RunHandle(bob.refund, "s").approve("refund")
+            [pending] = await RunHandle(ann.refund, "s").approvals()
             await pending.run.approve(pending.name, by="the boss")
             assert ((await shared.result()).by, await own.status()) == ("ann", "waiting")
     finally:

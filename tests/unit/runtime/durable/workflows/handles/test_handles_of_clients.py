@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import uuid
 
 import pytest
 
@@ -12,7 +11,6 @@ from ringcast import (
     Identity,
     NotAllowed,
     RunHandle,
-    UnknownRun,
     start,
     using,
 )
@@ -38,12 +36,11 @@ async def test_a_client_sees_no_run_by_the_key_of_another_and_the_hook_judges_ea
     async with cluster(2, authorize=authorize) as c:
         ann, bob = [(await c.client(credential=credential(name))).ref(Chat, "a") for name in ("ann", "bob")]
         own = await start(using(ann, idempotency_key="k").run, slow)
-        s, p = f"order-{uuid.uuid4()}", uuid.uuid4().hex
-        shared = await start(using(c.ref(Chat, "a"), idempotency_key=s).run, slow)
-        asked = asyncio.ensure_future(using(c.ref(Chat, "a"), idempotency_key=p, timeout=300).run(slow))
+        shared = await start(using(c.ref(Chat, "a"), idempotency_key="s").run, slow)
+        asked = asyncio.ensure_future(using(c.ref(Chat, "a"), idempotency_key="p", timeout=300).run(slow))
         for status in ("waiting", "done"):
             await asyncio.sleep(60)
-            ids = (ann, "k"), (c.ref(Chat, "a"), "k"), (bob, s), (bob, "k"), (bob, "client ann: k"), (bob, p)
+            ids = (ann, "k"), (c.ref(Chat, "a"), "k"), (bob, "s"), (bob, "k"), (bob, "client ann: k"), (bob, "p")
             assert [await RunHandle(ref.run, id).status() for ref, id in ids] == [status] * 3 + [None] * 3
         with pytest.raises(NotAllowed, match="authorize refused"):
             await RunHandle(bob.run, shared.id).cancel()
@@ -51,18 +48,3 @@ async def test_a_client_sees_no_run_by_the_key_of_another_and_the_hook_judges_ea
             await start(ann.closed)
         assert (own.id, await asked, {method for method, _ in seen}) == ("k", "two", {"run", "closed"})
         assert [event async for event in RunHandle(ann.run, "k").follow()] == []
-
-
-@simulated(tls=True)
-async def test_a_client_finds_no_run_by_guessing_the_key_of_a_node() -> None:
-    async with cluster(1) as c:
-        chat = (await c.client(credential=credential("bob"))).ref(Chat, "a")
-        run = await start(using(c.ref(Chat, "a"), idempotency_key="order-17").run, slow)
-        guessed = RunHandle(chat.run, "order-17")
-        for _ in ("live", "ended"):
-            assert await guessed.outcome() == (None, None)
-            for operation in (guessed.cancel, guessed.steps, guessed.approvals, guessed.result):
-                with pytest.raises(UnknownRun, match="only if that contains a UUID"):
-                    await operation()
-            assert await run.result() == "two"
-        assert await RunHandle(c.ref(Chat, "a").run, "order-17").result() == "two"
