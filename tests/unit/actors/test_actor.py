@@ -332,3 +332,15 @@ def test_any_sign_of_a_subscription_admits_a_handler_with_an_on_prefix() -> None
     for misspelt in ("on_strat", "on_startup", "on_stopped", "on_terminate"):
         with pytest.raises(TypeError, match=f"{misspelt} is not a hook"):
             body(listen=by_a_table, **{misspelt: on_paid})
+
+
+def test_a_name_is_no_misspelling_of_a_hook_that_its_class_defines() -> None:
+    async def handle(self: Any, value: int) -> None: ...
+
+    async def on_start(self: Any) -> None:
+        for name in self.topics:
+            await self.context.subscribe(self.context.topic(name, int), getattr(self, f"on_{name}"))
+
+    assert "on_status" in actor_type(body(on_start=on_start, on_status=handle)).messages
+    with pytest.raises(TypeError, match="on_stopped is not a hook"):
+        body(on_start=on_start, on_stopped=handle)
