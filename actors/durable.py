@@ -90,6 +90,8 @@ class DurableActor[S](Actor):
             old: The stored state. A record (such as a dataclass or model) is passed as a dict of its fields. For a
                 subclass or in a union, ``old.class_name`` names its class, and a member of a union that still loads is
                 an instance. An enum member that no longer loads is its name, and such a named tuple is a tuple.
+                A nested record is an instance, with its former fields as attributes. It is a dict of its fields if it
+                no longer loads, or has slots and so cannot hold them.
             schema: The version with which the state was stored.
 
         Returns:
