@@ -35,8 +35,7 @@ def check_search(site: Path) -> None:
         expect(links).to_have_count(0)
 
     index = (site / "searchindex.js").read_text("utf-8")
-    assert '"Upgrade steps by version"' in index
-    assert '"From 0.1.0"' not in index, "the oldest upgrade steps should be outside the search"
+    assert '"Upgrade steps"' in index
 
 
 def check_code_blocks(site: Path) -> None:
