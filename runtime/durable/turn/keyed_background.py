@@ -1,14 +1,15 @@
 """Runs a call of a `background` handler that has an idempotency key, so that a retry gets its reply in any activation.
 
 Such a handler is no transaction, so its reply cannot be saved with its changes, as in `keyed_calls`. It is saved in a
-turn of its own, after the handler has returned and before the caller is answered. A call that is cut off before that
-runs again.
+turn of its own, after the handler has returned. A call that is cut off before that runs again. The caller is answered
+after the save, unless that is late: the actor's other turns may take any time, or even wait for this very reply.
 
 The stored reply is looked up while the call is still at the head of the mailbox, so that no later message overtakes it.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
@@ -25,6 +26,9 @@ from .stored_errors import stored_error
 
 if TYPE_CHECKING:
     from .cell import TransactionalCell
+
+SAVE_WAIT = 0.5
+"""The most seconds that a reply waits to be saved. The activation's cache answers retries until it is."""
 
 
 class KeyedBackgroundCall:
@@ -66,6 +70,11 @@ class KeyedBackgroundCall:
         reply = self._encoded(method, value)
         with contextlib.suppress(CodecError):  # The reply target reports that.
             value = cell.host.codec.copy(value)  # It may be a part of the state, which other turns change meanwhile.
+        await asyncio.wait([cell.host.background(self._save(method, reply))], timeout=SAVE_WAIT)
+        return value
+
+    async def _save(self, method: str, reply: Reply) -> None:
+        cell = self._cell
         try:
             async with ExplicitTurn(cell):
                 assert cell.transaction is not None
@@ -74,7 +83,6 @@ class KeyedBackgroundCall:
             # The work is done. An error would make the caller retry, and so repeat it for certain.
             event = "a background call's reply was not stored with its idempotency key"
             cell.host.log.warning(event, actor=cell.name, method=method, error=str(error))
-        return value
 
     def _encoded(self, method: str, value: object) -> Reply:
         """Return the reply to store. For a result that cannot be stored, it is an error, so that no retry runs."""

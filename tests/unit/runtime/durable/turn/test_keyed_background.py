@@ -49,6 +49,13 @@ class Writer(DurableActor[list[str]], name="keyed_background.Writer", expose=Tru
     async def read(self) -> None:
         BEGUN.append("read")
 
+    async def write_slowly(self) -> None:
+        await asyncio.sleep(5)
+
+    @handler(read_only=True)
+    async def read_slowly(self) -> None:
+        await asyncio.sleep(5)
+
 
 def keyed(ref: Writer) -> Writer:
     return using(ref, idempotency_key="k")
@@ -130,3 +137,17 @@ async def test_the_caller_gets_its_reply_although_the_store_fails() -> None:
         await c.degrade_store(refuses=1)
         assert await counting == 1
         assert any("reply was not stored" in entry.event for entry in c.sim.log)
+
+
+@pytest.mark.parametrize("other", ["write_slowly", "read_slowly"])
+@simulated
+async def test_a_long_turn_does_not_hold_the_reply_back_and_it_is_still_stored(other: str) -> None:
+    async with cluster(2) as c:
+        writer = c.ref(Writer, 1)
+        owner = c.owner(writer)
+        counting = submit(using(writer, idempotency_key="k", timeout=3).count)
+        await asyncio.sleep(0.5)
+        long_call = submit(getattr(writer, other))
+        assert await counting == 1
+        await asyncio.gather(long_call, c.leave(owner))
+        assert await keyed(c.ref(Writer, 1)).count() == 1
