@@ -33,7 +33,7 @@ _HOW_BYTES = 2
 _ENTRY_BYTES = _WHAT_BYTES + _HOW_BYTES
 
 _LEVELS_MAX = 8
-"""The depth to which an annotation is described. An alias may refer to itself."""
+"""The depth to which an annotation is described."""
 
 _WIDENED_MAX = 8
 """The most alternatives of a union whose widening is recognised. Each adds to the chance that two hashes are equal."""
@@ -200,10 +200,15 @@ def _name_of(cls: type) -> str:
     return short_name(given_names.get(cls, cls.__name__))
 
 
-def _alternatives(annotation: Any, level: int = 0) -> list[str]:
-    """Return texts for an annotation that are the same for all its spellings, and in every version of Python."""
-    if level == _LEVELS_MAX:
+def _alternatives(annotation: Any, outer: tuple[Any, ...] = ()) -> list[str]:
+    """Return texts for an annotation that are the same for all its spellings, and in every version of Python.
+
+    `outer` are the annotations around it. An alias is not described again within itself, because the text would grow
+    exponentially.
+    """
+    if len(outer) == _LEVELS_MAX or any(annotation is one for one in outer):
         return []
+    outer += (annotation,)
     texts: set[str] = set()
     with contextlib.suppress(NameError):  # An alias names something that exists only for type checkers.
         for alternative in alternatives_of(annotation):
@@ -211,7 +216,7 @@ def _alternatives(annotation: Any, level: int = 0) -> list[str]:
             if origin is Literal:
                 texts.update(map(repr, get_args(alternative)))
             else:
-                arguments = ",".join("|".join(_alternatives(one, level + 1)) for one in get_args(alternative))
+                arguments = ",".join("|".join(_alternatives(one, outer)) for one in get_args(alternative))
                 texts.add(f"{_name_of(origin) if isinstance(origin, type) else ''}[{arguments}]")
     return sorted(texts)
 

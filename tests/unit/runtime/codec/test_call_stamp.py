@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import gc
 import sys
+import time
 from collections.abc import AsyncGenerator, Iterator
 from typing import Any
 
@@ -129,6 +130,14 @@ async def test_a_harmless_change_is_not(change: str) -> None:
     code = release(new, value)
     await handled_by(code, store)
     assert dict.fromkeys(PLACES, code.value()) == code.SEEN
+
+
+@simulated
+async def test_an_alias_that_often_refers_to_itself_does_not_stall_the_node() -> None:
+    tree = "type Tree = int | list[Tree] | tuple[Tree, ...] | set[Tree] | frozenset[Tree] | dict[str, Tree]"
+    began = time.thread_time()
+    await stored_calls(("Tree", tree), "[250]")
+    assert time.thread_time() - began < 5
 
 
 @simulated
