@@ -1,4 +1,4 @@
-"""Keeps what a job or a task does to `sys.stdout` and `sys.stderr` from the next one in its worker process.
+"""Keeps what a job or a task does to the standard streams from the next one in its worker process.
 
 The process's own streams cannot be closed. New ones would not do, because log handlers keep the old ones, and because
 a wrapper that the code has put around their buffer closes that whenever it is collected. Everything else is undone
@@ -19,12 +19,14 @@ _copies: dict[int, int] = {}
 def keep_streams_open() -> None:
     """Make ``close`` and ``detach`` only flush this process's own streams."""
     for number, stream in ((1, sys.__stdout__), (2, sys.__stderr__)):
-        with contextlib.suppress(
-            AttributeError, OSError, ValueError
-        ):  # It is missing, or a preloaded module closed it.
+        # It may be missing, or a preloaded module may have closed it.
+        with contextlib.suppress(AttributeError, OSError, ValueError):
             _copies[number] = os.dup(number)
             _forget_file(stream, number)
             _keep_open(stream)
+    stdin: Any = sys.__stdin__
+    if stdin is not None:  # The built-in `exit` closes it.
+        stdin.close = stdin.flush
 
 
 def _forget_file(stream: Any, number: int) -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ringcast import Node, NodeConfig, job
+from ringcast import Node, NodeConfig, RemoteError, job
 from tests.unit.runtime.places import eventually
 
 pytestmark = pytest.mark.slow
@@ -93,6 +93,18 @@ async def test_later_work_prints_and_logs_as_usual(kind: str, capfd: pytest.Capt
             return all(text.count(line) >= count for line, count in lines)
 
         await eventually(has_all_lines)
+
+
+@job(name="streams.ask_and_exit")
+def ask_and_exit() -> None:
+    exit(f"terminal: {sys.stdin.isatty()}")
+
+
+async def test_the_built_in_exit_leaves_stdin_open() -> None:
+    async with new_node() as node:
+        for _ in range(2):
+            with pytest.raises(RemoteError, match="terminal: False"):
+                await (await node.enqueue(ask_and_exit)).result()
 
 
 def print_to_a_file() -> None:
