@@ -72,6 +72,7 @@ class CarriedVariables:
     def __init__(self, variables: Iterable[ContextVar[Any]], codec: Codec) -> None:
         self._variables = {variable.name: variable for variable in variables}
         self.names = frozenset(self._variables)
+        self.variables = tuple(self._variables.values())
         self._codec = codec
         unset: Bindings = [(variable, _UNSET) for variable in self._variables.values()]
         self._last_encoded: tuple[Bindings, str] = (unset, "")
@@ -225,3 +226,8 @@ def current_values(carry: CarriedVariables | None) -> str:
 def names_of(carry: CarriedVariables | None) -> frozenset[str]:
     """Return the names of a node's carried variables."""
     return frozenset() if carry is None else carry.names
+
+
+def variables_of(carry: CarriedVariables | None) -> tuple[ContextVar[Any], ...]:
+    """Return a node's carried variables."""
+    return () if carry is None else carry.variables

@@ -20,11 +20,13 @@ from ringcast.system.processes import PRELOADS
 from ringcast.system.sigterm_guard import seconds_until_sigterm_is_known
 
 from ... import framework
+from ...activation.turns.carry import variables_of
 from ..dedicated.job_memory import limit_error, limit_memory
 from ..dedicated.links import POLL_SECONDS, ProcessLinks, RunningCall
 from ..dedicated.process import DedicatedProcess, Launcher, ProcessDied
 from ..dedicated.requests import INITIALIZE, LOAD_JOB, RUN_JOB
 from ..idle import IdleWorkers
+from ..packing.variables import address_of_variable, import_variables, pickling
 from .inline_jobs import InlineJobs
 from .job_code import JobAddress, address_of, import_function, received_function
 from .pool_memory import JobIdentity, MeasuredProcess, PoolMemory
@@ -321,11 +323,17 @@ class JobWorkers:
         if is_new and self._initializer is not None:
             await process.run_or_kill(INITIALIZE, process.pack(self._initializer, ()))
         address = self._address_of(name, job)
+        carried = variables_of(self._host.router.carry)
         if address is None:  # it is sent for each attempt, because the variables that it uses may have changed
-            await process.run_or_kill(LOAD_JOB, process.pack(received_function, (job.__wrapped__,)), name)
+            with pickling(carried):
+                call = process.pack(received_function, (job.__wrapped__,))
+            await process.run_or_kill(LOAD_JOB, call, name)
         elif lent.imported.get(name) != address:
             await process.run_or_kill(LOAD_JOB, process.pack(import_function, tuple(address)), name)
         lent.imported[name] = address
+        if is_new and carried:
+            addresses = [address_of_variable(variable) for variable in carried]
+            await process.run_or_kill(INITIALIZE, process.pack(import_variables, (addresses,)))
         if is_new:
             if self._memory is not None and lent.measured.pid:  # One on a device is not measured.
                 await self._memory.measure_loaded(lent.measured)
@@ -462,7 +470,8 @@ class Reservation:
             self.running = RunningCall(self.name, monotonic())
             process = self.process
             try:
-                call = process.pack(attempt, args)
+                with pickling(variables_of(self._cell.host.router.carry)):  # An argument may be of a script's class.
+                    call = process.pack(attempt, args)
                 return await process.run_or_kill(RUN_JOB, call, self.name, self.is_process_used, on_item=on_item)
             except Exception as error:
                 # The process survives an exception, unless it has left subprocesses that would overlap with the retry.
