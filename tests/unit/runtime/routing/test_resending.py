@@ -53,6 +53,21 @@ async def test_only_an_ask_without_a_key_ends_with_its_second_node(
         assert await caller.ref(Decoder, 1).decode() == "cat"
 
 
+@simulated
+async def test_it_ends_there_also_if_the_next_owner_is_connected_already() -> None:
+    async with cluster(4) as c:
+        web = await c.add(hosts=[])
+        await c.settled()
+        await asyncio.gather(*(web.ref(Decoder, key).decode() for key in range(2, 40)))
+        call = asyncio.ensure_future(web.ref(Decoder, 1).decode())
+        for _ in range(2):
+            host = await next_host(c, call)
+            assert host is not None
+            await c.kill(host)
+        with pytest.raises(Unreachable, match="may have crashed them"):
+            await call
+
+
 @pytest.mark.parametrize("is_client", [False, True])
 @simulated(tls=True)
 async def test_resets_have_no_limit(is_client: bool) -> None:
