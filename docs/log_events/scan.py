@@ -37,7 +37,7 @@ COMPOSERS = [
     ("runtime/stores/postgresql/tables.py", "warnings", "warning"),
     ("runtime/stores/postgresql/views.py", "_index", "warning"),
     ("runtime/stores/redis/server.py", "describe_risks", "warning"),
-    ("runtime/workers/execution.py", "REPLACED", "info"),
+    ("runtime/workers/execution.py", "REPLACED", "warning"),
 ]
 """Functions and constants whose sentences other code logs: their file, their name, and the level."""
 
