@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from ringcast.discovery.agreement.joining import Founding
 from ringcast.discovery.agreement.lease import LeaseRenewer
 from ringcast.discovery.agreement.quorum import voters_of
-from ringcast.discovery.features import DECIDER, HOST, MACHINE, PATHS, ROLE, ROW
+from ringcast.discovery.features import DECIDER, HOLDS, HOST, MACHINE, PATHS, RELEASE, ROLE, ROW
 from ringcast.discovery.member import Member, View
 from ringcast.discovery.messages.agreement import Decided, Meet, Renewed
 from ringcast.discovery.messages.claims import MemberClaim, Status
@@ -30,6 +30,7 @@ from ringcast.discovery.partitions.handoff import Drained, DrainedSeen
 from ringcast.discovery.partitions.ring import precompute_node
 from ringcast.discovery.profile import LAN
 from ringcast.discovery.storage.cluster_row import ClusterRowContents
+from ringcast.discovery.window import THIS_RELEASE
 
 __all__ = ["GROWTH_GOAL", "Work", "view_change"]
 
@@ -51,6 +52,7 @@ class Work:
 
 def _member(number: int) -> Member:
     features = {ROLE: HOST, MACHINE: f"machine-{number}", PATHS: "", DECIDER: "5.0", ROW: "1"}
+    features[HOLDS] = f"{RELEASE}={THIS_RELEASE}"
     address = f"10.0.{number // 250}.{number % 250 + 1}:7400"
     hosts = frozenset({"shop.Cart", "shop.Order"})
     return Member(f"node-{number:05}", address, {}, number + 1, hosts, key=bytes(32), features=features)
