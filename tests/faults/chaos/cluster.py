@@ -62,6 +62,7 @@ class Cluster:
             host = self._free.pop(0)
             given["listen"] = f"{host.address}:{PORT}"
             given["seeds"] = [f"{host.address}:{PORT}" for host in self._hosts]
+        given.setdefault("listen", "127.0.0.1:0")
         process = await NodeProcess.begin(given, host, self._folder)
         process.on_view = self._changed.set
         self.everyone.append(process)

@@ -180,7 +180,7 @@ async def test_a_listing_does_not_wait_for_the_move_of_another_function(short_mo
     ("line", "status"),
     [
         ("state show moving.work", "running"),
-        ("state delete --yes moving.work", None),
+        ("state delete --yes moving.work", "running"),
         ("state erase --yes moving.work", None),
         ("runs cancel", "cancelled"),
         ("runs drop --yes --status=running", None),
@@ -195,7 +195,11 @@ async def test_a_command_follows_the_job(
     else:
         await move.advance_to(stage)
     result = await move.command(line)
-    assert result.exit_code == 0, result
+    if line.startswith("state delete"):  # Only the node that has the job knows of its open run.
+        assert result.exit_code == 1, result
+        assert "1 open run(s), and nothing was deleted" in result.error
+    else:
+        assert result.exit_code == 0, result
     async with asyncio.timeout(30):
         while await move.handle.status() != status:  # noqa: ASYNC110
             await asyncio.sleep(0.01)
