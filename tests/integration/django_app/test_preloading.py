@@ -91,8 +91,13 @@ def test_the_result_of_a_preloaded_task_names_the_memory_limit(project: Project)
 
 
 GROWING_TASK = """
-from django_tasks import signals, task
+import django
 from shop.models import Note
+
+if django.VERSION >= (6,):
+    from django.tasks import signals, task
+else:
+    from django_tasks import signals, task
 
 def on_finished(task_result, **_):
     Note.objects.create(text=task_result.status.name)
