@@ -180,7 +180,9 @@ class Process(DurableActor[Notes], name="awaits.Process", idle_after=2.5):
         self.state.is_approved = True
 
     async def _changed_by_the_release(self) -> None:
-        name = "added" if Trial.current.is_released else "dropped"
+        # Without the patch, the new step would count as the old one under another name, and block the run.
+        is_new = Trial.current.is_released and await self.context.patched("replaced")
+        name = "added" if is_new else "dropped"
         await self.context.step(name, act, self.context, name)
 
     async def _note(self, line: str) -> None:
