@@ -18,7 +18,6 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, NamedTuple
 
 from ..application.sources import globals_of
-from .functions import is_script
 
 Place = tuple[str, ...]
 """A module's name, followed by the attributes that lead from there to a variable."""
@@ -76,6 +75,8 @@ def _importable_globals() -> Iterator[tuple[str, str, object]]:
 
     A module moves to the end of `sys.modules` when it has been imported, so it comes before those that import from it.
     """
+    from .functions import is_script  # late: cloudpickle is slow to import
+
     for module_name, module in sys.modules.copy().items():
         if module_name.partition(".")[0] in sys.stdlib_module_names:
             continue
