@@ -116,7 +116,8 @@ def test_the_submitter_is_told_once_which_modules_replaced_other_content(
     places = project.load(places="import same, differing\ndef read(): return same.place, differing.place")
     with capture_logs() as logs:
         assert [pool.submit(places.read).result() for _ in range(2)] == [("far", "near")] * 2
-    told = [entry["module"] for entry in logs if "ringcast: local" in entry["event"]]
+    warned = [entry for entry in logs if entry["log_level"] == "warning"]
+    told = [entry["module"] for entry in warned if "ringcast: local" in entry["event"]]
     assert [name for name in told if name in ("same", "differing", "places")] == ["differing"]
 
 
