@@ -27,7 +27,7 @@ TEXT_MAX = 1 << 16
 PAGE_BYTES = 1 << 19
 """An answer ends after about this much."""
 
-# What the objects around a text take on free-threaded Python, where they are largest. A line is counted too, because a
+# The bytes of the objects around a text, on free-threaded Python, where they are largest. A line counts too, because a
 # reader has work with each.
 _ENTRY_BYTES = 400
 _ORIGIN_BYTES = 1000

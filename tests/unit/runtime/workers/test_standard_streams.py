@@ -1,4 +1,4 @@
-"""What a job or a task does to its standard streams does not reach the next one in its process."""
+"""A job or a task that closes or replaces its standard streams does not affect the next one in its process."""
 
 from __future__ import annotations
 
