@@ -82,8 +82,10 @@ class MemoryGuard:
     def _latest_message(self) -> bytes:
         """Take all of the server's messages. This calls no other Python code, in which a further signal could raise."""
         latest = b""
+        if sys.platform != "linux":
+            return latest
         try:
-            while sys.platform == "linux" and (message := self._channel.recv(1, socket.MSG_DONTWAIT)):
+            while message := self._channel.recv(1, socket.MSG_DONTWAIT):
                 latest = message
         except BlockingIOError:
             pass

@@ -10,7 +10,7 @@ import socket
 import sys
 from collections.abc import Callable
 
-from .family_memory import FamilyMemory
+from . import family_memory
 from .memory_guard import BEYOND, PAUSE, WITHIN
 from .memory_rule import MemoryRule, MemoryVerdict
 
@@ -44,7 +44,7 @@ class MemoryWatcher:
         self.deadline = math.inf
         self._pid = pid
         self._on_beyond = on_beyond
-        self._family = FamilyMemory(pid)
+        self._family = family_memory.FamilyMemory(pid)
         self._rule: MemoryRule | None = None
         self._size = 0
         self._is_paused = True
