@@ -93,9 +93,25 @@ def _is_comparable(fn: FunctionType) -> bool:
     does, or in a module of which each machine keeps its own.
     """
     spec = fn.__globals__.get("__spec__")
-    if spec is None or spec.name != fn.__module__ or type(spec.loader) not in (SourceFileLoader, SentLoader):
+    if spec is None or spec.name != fn.__module__:
+        return False
+    if not isinstance(spec.loader, SourceFileLoader) or _rewrites(spec.loader):
         return False
     return LOCAL.search(source_of(spec) or b"") is None
+
+
+@functools.lru_cache(maxsize=256)
+def _rewrites(loader: SourceFileLoader) -> bool:
+    """Return whether a module's loader compiles it to other code than Python does.
+
+    Its class does not tell: once a library has used beartype's hook, as FastMCP does, that loads every later module.
+    """
+    if type(loader) in (SourceFileLoader, SentLoader):
+        return False
+    try:
+        return loader.get_code(loader.name) != SourceFileLoader(loader.name, loader.path).get_code(loader.name)
+    except Exception:  # the file has been removed or is half edited, or only this loader can read it
+        return True
 
 
 def differs(fn: object, digest: str) -> bool:
