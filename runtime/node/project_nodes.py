@@ -1,7 +1,7 @@
 """Lets the nodes of one project meet, although only some of them name a store.
 
-Those have the user's secret, and the others the project's. So each node that searches this machine registers beside its
-project's secret, as the users of a store file do, and one that starts while others are registered takes their secret.
+Those have the user's secret, and the others the project's. So each node registers beside its project's secret, as the
+users of a store file do, and one that starts while others are registered takes their secret.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 def join_project(options: Options, is_alive: Callable[[], bool]) -> tuple[Options, Slot | None]:
     """Register a node that is starting. Return the options with the secret that it is to use, and its registration."""
     project = options.project
-    if project is None or options.describe(options.trust).looks != AROUND:
+    if project is None:
         return options, None
     try:
         secret, slot = _register(project, is_alive)

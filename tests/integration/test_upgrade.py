@@ -87,12 +87,12 @@ async def use_state():
             await show(node.ref(cls, 1).use())
 
 async def old():
-    async with Node(cluster="shop", discovery=[], store="memory:") as node:
+    async with Node(discovery=[], store="memory:") as node:
         await (await asyncio.create_subprocess_exec(sys.executable, __file__, "new", node.address)).wait()
     await use_state()
 
 async def new():
-    async with Node(cluster="shop", discovery=[Seeds([sys.argv[2]])], bootstrap="join", hosts=[]) as node:
+    async with Node(discovery=[Seeds([sys.argv[2]])], bootstrap="join", hosts=[]) as node:
         cart = node.ref(Cart, 1)
         await show(cart.total())
         await show(cart.total(tax=1))

@@ -124,6 +124,18 @@ async def test_nodes_of_one_project_meet_although_only_one_names_a_store(
         assert later._options.trust.secret_file == own_secret
 
 
+@pytest.mark.parametrize("stores", [(None, "memory:"), ("memory:", None)])
+async def test_seeds_join_nodes_of_one_project_although_only_one_names_a_store(
+    enter: Enter, stores: list[str | None]
+) -> None:
+    async with a_node(store=stores[0], hosts=[]) as first:
+        async with a_node(first, store=stores[1], hosts=[]):
+            await first.wait_for_members(2)
+        enter("staging")
+        with pytest.raises(HandshakeRefused):
+            await a_node(first, hosts=[]).start()
+
+
 async def test_a_setting_may_name_a_projects_secret_without_listen(enter: Enter) -> None:
     async with a_node() as first:
         secret = project_secret()
@@ -185,7 +197,9 @@ async def test_a_gateway_takes_the_secret_of_the_running_nodes(
 
 
 async def test_the_projects_nodes_come_first_and_a_client_stays_with_them(enter: Enter, announced: list[Node]) -> None:
-    async with a_node(store="memory:") as other, a_node() as own:
+    other = a_node(store="memory:")
+    enter("another project")
+    async with other, a_node() as own:
         announced += [other, own]
         status = (await invoke("status")).stdout
         assert own.id in status
