@@ -11,6 +11,9 @@ Fences begin at the time when the cluster was founded, so that they grow across 
 or with one that was restored. One claim stands for about a second, and each view since the founding adds one. So that
 holds if the last cluster has lasted a second for each of its claims. The first view's own number is not added: with a
 store it leaps at each restart, which would put fences ahead of the clock, and a restore takes it back.
+
+A node that has served alone brings fences from a later founding when it joins. The claim then goes on above those, and
+is *ahead*: the view no longer yields it, so members keep an owner active, which tells each new member.
 """
 
 from __future__ import annotations
@@ -57,6 +60,7 @@ class LockRules(Rules):
         self._is_claim_stored = False
         self._count = 0
         self._least_fence = 0
+        self._claim_of_view = self.claim
         self._rank = 0
         self._reported: list[tuple[str, list[Any]]] = []
 
@@ -66,7 +70,7 @@ class LockRules(Rules):
         if 0 < time < _TIME_LIMIT:  # otherwise the founder's clock was wrong
             views = (self.epoch >> 32) - first_view + 1
             self._least_fence = time + (views << COUNT_BITS)
-            self.claim = max(self.claim, self._least_fence >> COUNT_BITS)
+            self.claim = self._claim_of_view = max(self.claim, self._least_fence >> COUNT_BITS)
 
     def claimed(self, claim: int) -> None:
         """Use a claim that the store has recorded, which was requested to be above `claim` as it was then."""
@@ -89,16 +93,23 @@ class LockRules(Rules):
         self._count = max(0, self._least_fence - (claim << COUNT_BITS))
         self._is_claim_stored = is_stored
         for node in self.channels:
-            self._notify(node, ["claim", claim])
+            self._tell_claim(node)
+
+    def _tell_claim(self, node: str) -> None:
+        is_ahead = self.claim > self._claim_of_view
+        self._notify(node, ["claim", self.claim, is_ahead])
 
     def _join(self, node: str, report: Any, now: float) -> None:
         claim, tickets = report
         self._reported += [(node, ticket) for ticket in tickets]
-        if self.is_open:
-            self._notify(node, ["claim", self.claim])
-            self._restore()
-        else:
+        if not self.is_open:
             self.claim = max(self.claim, claim + 1)
+            return
+        if claim >= self.claim:
+            self._use_claim(claim + 1, is_stored=False)
+        else:
+            self._tell_claim(node)
+        self._restore()
 
     def _open(self, now: float) -> None:
         self._use_claim(self.claim, is_stored=False)
@@ -220,11 +231,12 @@ class LockState(MemberState):
         self.tickets: dict[int, Ticket] = {}
         self._number = 0
         self._claim = 0
+        self._is_claim_ahead = False
 
     @property
     def is_in_use(self) -> bool:
-        """Whether this member holds or awaits a lock."""
-        return bool(self.tickets)
+        """Whether this member holds or awaits a lock, or knows of a claim that the view does not yield."""
+        return bool(self.tickets) or self._is_claim_ahead
 
     def take(self, name: str, count: int, is_durable: bool, tries_once: bool, on_decided: Callable[[], None]) -> Ticket:
         """Ask for one of a lock's `count` places. Every ticket must be released, granted or not."""
@@ -241,6 +253,7 @@ class LockState(MemberState):
     def fenced(self) -> None:
         """Void all grants. The tickets queue again."""
         super().fenced()
+        self._is_claim_ahead = self._claim > 0  # it may join another cluster
         for ticket in self.tickets.values():
             ticket.rank = ticket.fence = 0
 
@@ -251,6 +264,7 @@ class LockState(MemberState):
         word = notice[0]
         if word == "claim":
             self._claim = max(self._claim, notice[1])
+            self._is_claim_ahead = any(notice[2:])  # Until 0.13, an owner may leave this out.
         elif (ticket := self.tickets.get(notice[1])) is None:
             return  # it was released, and the owner will hear of that
         elif word == "granted":

@@ -49,6 +49,42 @@ async def test_fences_grow_through_deployments_and_power_cuts() -> None:
     assert fences == sorted(set(fences))
 
 
+@pytest.mark.parametrize("later", [0, 120])
+@pytest.mark.parametrize("is_deployed", [False, True])
+@pytest.mark.parametrize("is_in_use", [False, True])
+@simulated
+async def test_fences_grow_when_a_node_that_has_started_alone_joins(
+    later: float, *, is_in_use: bool, is_deployed: bool
+) -> None:
+    names = [f"report {number}" for number in range(8)]  # so that some keep their owner
+
+    async def take(node: Node) -> list[int]:
+        fences: list[int] = []
+        for name in names:
+            async with node.lock(name) as fence:
+                fences.append(fence)
+        return fences
+
+    async with cluster(3, store=None, hosts=[__name__]) as c:
+        stray = c.node(2)
+        await c.leave(stray)
+        await asyncio.sleep(later)
+        await c.partition([stray], c.running)
+        await c.start(stray, bootstrap="auto")
+        assert len(stray.members) == 1
+        apart = await stray.run(take)
+        if is_in_use:
+            await c.node(0).run(take)
+        await c.heal()
+        await c.settled(within=120)
+        await asyncio.sleep(1)
+        for node in reversed(c.nodes if is_deployed else []):  # no member is left that has seen the merge
+            await c.leave(node)
+            await c.start(node)
+        merged = await c.node(0).run(take)
+    assert all(after > before for before, after in zip(apart, merged, strict=True))
+
+
 def test_fences_count_the_views_since_the_founding_and_not_those_before() -> None:
     def claim(founded_at: float, first_view: int, view: int) -> int:
         rules = LockRules(view << 32)
