@@ -34,7 +34,7 @@ def new_file(folder: Path, prefix: str, suffix: str = "") -> tuple[int, Path]:
 def temporary_file(data: bytes, *, is_for_children: bool = False) -> Generator[Path]:
     """Yield the path of a private file with this content, for this process or also for those that it starts.
 
-    On Linux the file is in memory, so it disappears even if the process is killed.
+    On Linux the file is in memory. With `os.memfd_create`, it also disappears if the process is killed.
     """
     if sys.platform == "linux" and hasattr(os, "memfd_create"):
         with os.fdopen(os.memfd_create("ringcast"), "wb") as file:
@@ -45,13 +45,20 @@ def temporary_file(data: bytes, *, is_for_children: bool = False) -> Generator[P
             if _can_open(path):
                 yield path
                 return
-    descriptor, path = new_file(Path(tempfile.gettempdir()), "ringcast-")
+    descriptor, path = new_file(_temporary_folder(), "ringcast-")
     try:
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
         yield path
     finally:
         remove(path)
+
+
+def _temporary_folder() -> Path:
+    """Prefer memory: conda's Python lacks `os.memfd_create`, and a read-only container may have no other folder."""
+    if sys.platform == "linux" and os.access("/dev/shm", os.W_OK):
+        return Path("/dev/shm")
+    return Path(tempfile.gettempdir())
 
 
 def _can_open(path: Path) -> bool:

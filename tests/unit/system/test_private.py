@@ -62,6 +62,15 @@ def test_a_key_stays_off_the_disk_where_asking_for_access_is_forbidden(monkeypat
         assert (path.parts[1], path.read_bytes()) == ("proc", b"key")
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has files in memory")
+def test_a_python_without_memfd_create_needs_no_temporary_folder(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr("tempfile.gettempdir", Mock(side_effect=FileNotFoundError))
+    with temporary_file(b"key") as path:
+        assert (path.read_bytes(), path.stat().st_mode & 0o777) == (b"key", 0o600)
+    assert not path.exists()
+
+
 @pytest.mark.skipif(sys.platform != "win32", reason="only Windows refuses a file that is open")
 def test_a_secret_is_read_although_its_writer_has_not_let_go_yet(tmp_path: Path) -> None:
     write_private(path := tmp_path / "secret", "one\n")
