@@ -12,7 +12,7 @@ from random import Random
 from ringcast.testing import Cluster, Quality, cluster, run
 from tests.released.generated.comparison import Effects
 from tests.simulation.trees.actors import STAGES, Watcher
-from tests.simulation.trees.model import Tree
+from tests.simulation.trees.model import Kid, Tree
 from tests.simulation.trees.story import CALM, CONFIG, QUIET, Story
 
 
@@ -31,6 +31,9 @@ class RecordedStory(Story):
         await self._rng.choice((self._roll, self._roll_back, self._replace))()
         await self._use(2)
         self._lines += sorted(f"{life.path} runs as {life.cls}({life.word})" for life in self._stage.live.values())
+
+    async def _check_name(self, kid: Kid) -> None:
+        """Leave out the calls that only this checkout refuses. They have upgrade steps."""
 
     async def _heal(self, event: Callable[[Tree], None], quiet: float = QUIET, *, is_rough: bool = False) -> None:
         try:
