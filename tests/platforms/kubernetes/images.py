@@ -8,6 +8,7 @@
 =============  ========================================================================
 """
 
+import re
 import shutil
 import subprocess
 import tempfile
@@ -35,7 +36,9 @@ def build() -> None:
         builder.add_base(base.NAME, _debian_with_sources(folder))
 
         released = projects.node(folder / "released", shop, commit=RELEASES[-1])
-        (released / "deploy/Containerfile").write_text(_git("show", f"{RELEASES[-1]}:deploy/Containerfile"))
+        recipe = _git("show", f"{RELEASES[-1]}:deploy/Containerfile")
+        # There is a stand-in for only one version of Python.
+        (released / "deploy/Containerfile").write_text(re.sub(r"python:[\d.]+-slim", base.NAME, recipe))
         pause = folder / "pause"
         pause.mkdir()
         (pause / "Containerfile").write_text(_PAUSE)
