@@ -6,6 +6,7 @@ their outcome.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from random import Random
 
@@ -49,7 +50,12 @@ def describe(events: list[tuple[str, str]], *, has_lost_node: bool) -> list[str]
     A supervisor stops and starts its children one after the other, so siblings are listed together. After the loss of
     a node, siblings may be on their way to different nodes, so only each actor's own events have an order. Notices
     travel beside all that, and are sorted.
+
+    A watch must be registered anew after such a move. If a new release removes its target before that, the true reason
+    is gone, and the notice says "lost". Each watch has this race, so no timing of the release need match them all.
     """
+    if has_lost_node:
+        events = [(path, re.sub("watcher: (stopped|lost)", "watcher: stopped or lost", what)) for path, what in events]
 
     def group(event: tuple[str, str]) -> tuple[bool, str]:
         path, what = event
