@@ -74,6 +74,8 @@ class ReplacementGuard:
         self._cancelled: set[str] = set()
         self._cut_off: set[str] = set()
         """The records that the handler cannot reach, because it has cancelled a new step in front of them."""
+        self._abandoned_at: dict[int, int] = {}
+        """For each task, when the last of its replayed steps began that the handler has cancelled."""
         self._wanted: list[tuple[StepRecord, StepRecord]] = []
         """What a look-ahead tries to reach, each with the new step that it is for. The earliest comes last."""
         self._tried: list[StepRecord] = []
@@ -90,8 +92,10 @@ class ReplacementGuard:
 
     def step_called(self, name: str) -> None:
         """Note a call of ``step``, ``sleep``, ``until`` or ``approval``, from inside the code that makes it."""
-        if name in self._records:
+        if (record := self._records.get(name)) is not None:
             self._unreached_count -= 1
+            if record.status == StepStatus.ABANDONED and record.times:
+                self._abandoned_at[record.task] = record.times[0]
             if self._tried:
                 self._statements.add_recorded()
         elif self._unreached_count or self._tried:
@@ -180,7 +184,7 @@ class ReplacementGuard:
 
     def _is_endangered(self, record: StepRecord, position: float, *, by_wait: bool) -> bool:
         """Return whether an unreached record may be replaced by what the handler does at `position`."""
-        if record.name in self._cut_off:
+        if record.name in self._cut_off or self._was_cut_off_before(record):
             return False
         # Code from before a patch may have the step at any later place, so it does not get past what follows the patch.
         if self._unasked_patch(record) is not None:
@@ -188,6 +192,10 @@ class ReplacementGuard:
         if record.kind in _WAITS:
             return by_wait and record.order > position  # A call cannot repeat a wait.
         return record.is_open or record.order > position
+
+    def _was_cut_off_before(self, record: StepRecord) -> bool:
+        """Return whether an earlier execution has left an open step behind a new one, which it then cancelled."""
+        return record.is_open and record.times[-1] < self._abandoned_at.get(record.task, 0)
 
     def _unasked_patch(self, record: StepRecord) -> str | None:
         """Return a patch that the run has taken before a record, and that the code has not asked for."""

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import start
+from ringcast import Backoff, start
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, use
 
@@ -217,3 +217,31 @@ async def test_a_tested_step_may_be_added_beside_another_tasks_new_step() -> Non
 
     outcome = await outcome_of(partial(script, is_new=False), partial(script, is_new=True))
     assert outcome == (["waiting"], ["weigh", "screen"])
+
+
+@simulated()
+async def test_a_step_behind_an_added_one_that_has_lost_a_race_blocks_no_later_replay() -> None:
+    def refuse() -> None:
+        raise ConnectionError
+
+    async def script(trip: Trip, *, has_audit: bool) -> None:
+        async def pay() -> None:
+            if has_audit:
+                await trip._do("audit", 100)
+            await trip.context.step("charge", refuse, tries=2, backoff=Backoff(1000, limit=1000))
+
+        paying = asyncio.ensure_future(pay())
+        await trip._wait("wake")
+        paying.cancel()
+        await trip._wait("end")
+        await trip._do("mail")
+
+    use(partial(script, has_audit=False))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(5)
+        for _ in range(2):
+            await deploy(c, partial(script, has_audit=True))
+        await c.ref(Trip, 1).note("end")
+        await asyncio.sleep(5)
+        assert acts[-1:] == ["mail"]
