@@ -119,7 +119,6 @@ async def test_an_idle_node_sends_no_statement_for_each_row(
     monkeypatch.setattr(poll, "POLL_INTERVAL", DAY)
     monkeypatch.setattr("ringcast.runtime.durable.retention.collector.RECEIPT_DELAY", 0.1)
     monkeypatch.setattr("ringcast.runtime.durable.retention.collector.PAUSE_MAX", 0.1)
-    monkeypatch.setattr("ringcast.runtime.durable.retention.collector.PAUSE_MAX_WITH_SCANS", 0.1)
     config = NodeConfig(task_slots=0, drain_timeout=0.1)  # The job that holds the slot never ends.
 
     async with Node(cluster=new_cluster(), discovery=[], store=where, hosts=[idle_day.__name__], config=config) as node:
