@@ -75,7 +75,10 @@ class ReplacementGuard:
         self._cut_off: set[str] = set()
         """The records that the handler cannot reach, because it has cancelled a new step in front of them."""
         self._abandoned_at: dict[int, int] = {}
-        """For each task, when the last of its replayed steps began that the handler has cancelled."""
+        """For each task, the Unix milliseconds at which its latest abandoned step began."""
+        self._last_outcome = outline.last_outcome
+        self._changed_tasks: list[TaskIdentity] = []
+        """The tasks that have reached a step without a record where the execution before this one has been."""
         self._wanted: list[tuple[StepRecord, StepRecord]] = []
         """What a look-ahead tries to reach, each with the new step that it is for. The earliest comes last."""
         self._tried: list[StepRecord] = []
@@ -101,10 +104,13 @@ class ReplacementGuard:
         elif self._unreached_count or self._tried:
             self._statements.add_new(name, self.delivered_until)
 
-    def new_step_reached(self, name: str) -> None:
+    def new_step_reached(self, name: str, task: TaskIdentity) -> None:
         """Note the place in the history at which a step without a record asks to start."""
-        if not self.is_idle:
-            self._positions[name] = self.delivered_until
+        if self.is_idle:
+            return
+        self._positions[name] = self.delivered_until
+        if self.delivered_until <= self._last_outcome:
+            self._changed_tasks.append(task)
 
     def new_step_cancelled(self, new: StepRecord) -> None:
         """Note that the handler has cancelled a new step, as in the loser of a race. That hides what was under way.
@@ -120,6 +126,12 @@ class ReplacementGuard:
         self._cut_off.update(
             record.name for record in next_of_tasks if record.task == new.task or record.status == StepStatus.ABANDONED
         )
+
+    def step_abandoned(self, step: StepRecord) -> None:
+        """Note that the handler has cancelled a step that had started. If it is new, it hides its task's open step."""
+        if step.name in self._positions:
+            behind = (record for record in self._unreached_records() if record.task == step.task)
+            self._cut_off.update(record.name for record in behind if record.is_open)
 
     def lies_in_past(self, new: StepRecord) -> bool:
         """Return whether a look-ahead has reached the rest of the history after a new step."""
@@ -194,8 +206,14 @@ class ReplacementGuard:
         return record.is_open or record.order > position
 
     def _was_cut_off_before(self, record: StepRecord) -> bool:
-        """Return whether an earlier execution has left an open step behind a new one, which it then cancelled."""
-        return record.is_open and record.times[-1] < self._abandoned_at.get(record.task, 0)
+        """Return whether an earlier execution has left an open step behind a new one, which it then cancelled.
+
+        The task may have gone on to the open step all the same, which leaves no trace. So this does not hold if the
+        task, or one that the history does not know, now has a new step at a place that the run has already passed.
+        """
+        if not record.is_open or record.times[-1] >= self._abandoned_at.get(record.task, 0):
+            return False
+        return all(task.is_recognised and task.path != record.task for task in self._changed_tasks)
 
     def _unasked_patch(self, record: StepRecord) -> str | None:
         """Return a patch that the run has taken before a record, and that the code has not asked for."""

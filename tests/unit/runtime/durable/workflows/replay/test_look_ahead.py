@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 from collections.abc import Callable
 from functools import partial
@@ -245,3 +246,60 @@ async def test_a_step_behind_an_added_one_that_has_lost_a_race_blocks_no_later_r
         await c.ref(Trip, 1).note("end")
         await asyncio.sleep(5)
         assert acts[-1:] == ["mail"]
+
+
+async def audit_then_charge(trip: Trip, charge: str, *, has_audit: bool) -> None:
+    if has_audit:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(1):
+                await trip._do("audit", 100)
+    await trip._do(charge, 1000)
+
+
+async def audit_beside_charge(trip: Trip, charge: str, *, has_audit: bool) -> None:
+    audits = [asyncio.ensure_future(trip._do("audit", 100))] if has_audit else []
+    charging = asyncio.ensure_future(trip._do(charge, 1000))
+    await trip._wait("wake")
+    await asyncio.sleep(1)
+    for audit in audits:
+        audit.cancel()
+    await charging
+
+
+@pytest.mark.parametrize("script", [audit_then_charge, audit_beside_charge])
+@simulated()
+async def test_an_added_step_that_was_cancelled_hides_no_later_renaming(script: Script) -> None:
+    use(partial(script, charge="charge", has_audit=False))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(5)
+        for charge in ("charge", "pay"):
+            await deploy(c, partial(script, charge=charge, has_audit=True))
+        assert "audit" in acts
+        assert "pay" not in acts
+        assert [run.status async for run in c.runs(Trip)] == ["blocked"]
+
+
+@simulated()
+async def test_a_task_goes_on_in_later_replays_after_an_added_step_has_used_up_its_timeout() -> None:
+    async def script(trip: Trip, *, has_audit: bool) -> None:
+        try:
+            async with asyncio.timeout(80):
+                if has_audit:
+                    await trip._do("audit", 100)
+                await trip._do("charge", 1000)
+        except TimeoutError:
+            await trip._do("remind")
+        await trip._wait("end")
+        await trip._do("mail")
+
+    use(partial(script, has_audit=False))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(5)
+        for _ in range(2):
+            await deploy(c, partial(script, has_audit=True))
+            await asyncio.sleep(60)
+        await c.ref(Trip, 1).note("end")
+        await asyncio.sleep(5)
+        assert acts == ["charge", "audit", "remind", "mail"]
