@@ -136,6 +136,19 @@ async def test_seeds_join_nodes_of_one_project_although_only_one_names_a_store(
             await a_node(first, hosts=[]).start()
 
 
+async def test_a_node_without_discovery_does_not_open_its_project_to_others(enter: Enter) -> None:
+    async with a_node(store="memory:", hosts=[]), Node(hosts=[]) as searching:
+        assert searching._options.trust.secret_file == project_secret()
+
+
+async def test_a_node_without_discovery_does_not_bind_a_service_to_its_folder(enter: Enter) -> None:
+    store = f"sqlite:///{Path.cwd()}/shop.db"
+    async with a_node(hosts=[]), a_node(store=store, hosts=[]) as old:
+        enter("next release")
+        async with a_node(old, store=store, hosts=[]):
+            await old.wait_for_members(2)
+
+
 async def test_a_setting_may_name_a_projects_secret_without_listen(enter: Enter) -> None:
     async with a_node() as first:
         secret = project_secret()
@@ -197,9 +210,7 @@ async def test_a_gateway_takes_the_secret_of_the_running_nodes(
 
 
 async def test_the_projects_nodes_come_first_and_a_client_stays_with_them(enter: Enter, announced: list[Node]) -> None:
-    other = a_node(store="memory:")
-    enter("another project")
-    async with other, a_node() as own:
+    async with a_node(store="memory:") as other, a_node() as own:
         announced += [other, own]
         status = (await invoke("status")).stdout
         assert own.id in status
