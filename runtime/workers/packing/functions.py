@@ -108,8 +108,13 @@ def _rewrites(loader: SourceFileLoader) -> bool:
     """
     if type(loader) in (SourceFileLoader, SentLoader):
         return False
+    plain = SourceFileLoader(loader.name, loader.path)
     try:
-        return loader.get_code(loader.name) != SourceFileLoader(loader.name, loader.path).get_code(loader.name)
+        # This comes first, because outside of an import `get_code` may put a hook's code into Python's own cache.
+        source = plain.get_data(plain.path)
+        if loader.source_to_code(source, plain.path) != plain.source_to_code(source, plain.path):
+            return True
+        return loader.get_code(plain.name) != plain.get_code(plain.name)
     except Exception:  # the file has been removed or is half edited, or only this loader can read it
         return True
 
