@@ -7,7 +7,7 @@ import stat
 import sys
 import tempfile
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from .files import remove
@@ -45,20 +45,30 @@ def temporary_file(data: bytes, *, is_for_children: bool = False) -> Generator[P
             if _can_open(path):
                 yield path
                 return
-    descriptor, path = new_file(_temporary_folder(), "ringcast-")
+    path = _write_temporary(data)
     try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(data)
         yield path
     finally:
         remove(path)
 
 
-def _temporary_folder() -> Path:
+def _write_temporary(data: bytes) -> Path:
     """Prefer memory: conda's Python lacks `os.memfd_create`, and a read-only container may have no other folder."""
-    if sys.platform == "linux" and os.access("/dev/shm", os.W_OK):
-        return Path("/dev/shm")
-    return Path(tempfile.gettempdir())
+    if sys.platform == "linux":
+        with suppress(OSError):  # It may be missing, read-only or full.
+            return _write_new(Path("/dev/shm"), data)
+    return _write_new(Path(tempfile.gettempdir()), data)
+
+
+def _write_new(folder: Path, data: bytes) -> Path:
+    descriptor, path = new_file(folder, "ringcast-")
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(data)
+    except BaseException:
+        remove(path)
+        raise
+    return path
 
 
 def _can_open(path: Path) -> bool:

@@ -13,6 +13,7 @@ import pytest
 
 from ringcast import ConfigError
 from ringcast.security.private import create_private, read_verbatim, write_private
+from ringcast.system import private
 from ringcast.system.private import temporary_file
 
 
@@ -69,6 +70,25 @@ def test_a_python_without_memfd_create_needs_no_temporary_folder(monkeypatch: py
     with temporary_file(b"key") as path:
         assert (path.read_bytes(), path.stat().st_mode & 0o777) == (b"key", 0o600)
     assert not path.exists()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has files in memory")
+def test_a_python_without_memfd_create_copes_with_full_shared_memory(monkeypatch: pytest.MonkeyPatch) -> None:
+    def new_file(folder: Path, prefix: str) -> tuple[int, Path]:
+        descriptor, path = real_new_file(folder, prefix)
+        if folder == Path("/dev/shm"):
+            with open("/dev/full", "wb") as full:
+                os.dup2(full.fileno(), descriptor)
+        made.append(path)
+        return descriptor, path
+
+    made: list[Path] = []
+    real_new_file = private.new_file
+    monkeypatch.delattr(os, "memfd_create", raising=False)
+    monkeypatch.setattr(private, "new_file", new_file)
+    with temporary_file(b"key") as path:
+        assert path.read_bytes() == b"key"
+    assert not any(map(Path.exists, made))
 
 
 @pytest.mark.skipif(sys.platform != "win32", reason="only Windows refuses a file that is open")
