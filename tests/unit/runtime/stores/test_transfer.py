@@ -13,6 +13,7 @@ import stat
 import time
 import uuid
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, cast
 
@@ -21,7 +22,7 @@ import pytest
 import redis.asyncio
 from click.testing import CliRunner, Result
 
-from ringcast import Actor, DurableActor, Node, NodeConfig, Seeds, StoreError
+from ringcast import Actor, DurableActor, Node, NodeConfig, Seeds, StoreError, handler, using
 from ringcast.runtime.cli.store import store as commands
 from ringcast.runtime.stores import Claim, Reply, Store, Write, commit, store_at, with_items
 from ringcast.runtime.stores.backup_file import BackupSource, BackupTarget
@@ -40,6 +41,7 @@ from ringcast.runtime.stores.transfer import (
     TransferSource,
     transfer,
 )
+from ringcast.testing import wait_for_sent_work
 from tests.servers import Server, free_port, redis_server
 
 KINDS = "sqlite", "postgresql", "redis"
@@ -209,10 +211,11 @@ async def test_without_an_address_the_default_store_of_the_cluster_is_meant(tmp_
         assert await node.ref(Count, 1).add() == 2
 
 
-def lone_node(store: str) -> Node:
+def lone_node(store: str, **options: Any) -> Node:
     """On a server, it looks for others. So it follows the cluster's row, and founds its generation in another way."""
     address = f"127.0.0.1:{free_port()}"
-    return Node(listen=address, discovery=[] if store.startswith("sqlite") else [Seeds([address])], store=store)
+    discovery = [] if store.startswith("sqlite") else [Seeds([address])]
+    return Node(listen=address, discovery=discovery, store=store, **options)
 
 
 @pytest.mark.parametrize("kind", ["sqlite", *(pytest.param(one, marks=pytest.mark.slow) for one in KINDS[1:])])
@@ -231,6 +234,60 @@ async def test_epochs_grow_across_a_restore_and_a_copy(kind: str, new: New, tmp_
     await succeeds("copy", store, copy)
     for target in (restored, copy):
         assert [later > earlier for earlier, later in zip(before, await epochs(target), strict=True)] == [True] * 3
+
+
+tenant: ContextVar[str] = ContextVar("tenant", default="-")
+is_billing = asyncio.Event()
+
+
+class Patient(DurableActor[list[str]], name="transfer.Patient"):
+    @handler(background=True)
+    async def summary(self) -> str:
+        return f"private {uuid.uuid4()}"
+
+    async def visit(self) -> None:
+        await self.context.send(self.context.ref(Invoices, 1).add)
+
+
+class Invoices(DurableActor[list[str]], name="transfer.Invoices"):
+    async def add(self) -> None:
+        if not is_billing.is_set():
+            raise ValueError("not yet")
+        self.state.append(tenant.get())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+async def test_carried_values_and_background_replies_are_restored_and_erased(
+    kind: str, new: New, tmp_path: Path
+) -> None:
+    async def stored_bytes(store: str) -> bytes:
+        copy = await new("sqlite")
+        await succeeds("copy", store, copy)
+        return file_of(copy).read_bytes()
+
+    store, restored, erased = await new("sqlite"), await new(kind), await new(kind)
+    is_billing.clear()
+    async with lone_node(store, carry=[tenant]) as node:
+        with tenant.set("private tenant"):
+            await node.ref(Patient, 1).visit()
+            summary = await using(node.ref(Patient, 1), idempotency_key="once").summary()
+    await succeeds("backup", tmp_path / "backup", "--store", store)
+    for target in (restored, erased):
+        await succeeds("restore", tmp_path / "backup", "--store", target)
+
+    before = await stored_bytes(erased)
+    assert b"private tenant" in before
+    assert summary.encode() in before
+    async with lone_node(erased, carry=[tenant]) as node:
+        await node.erase(node.ref(Patient, 1))
+    assert b"private" not in await stored_bytes(erased)
+
+    is_billing.set()
+    async with lone_node(restored, carry=[tenant]) as node:
+        assert await using(node.ref(Patient, 1), idempotency_key="once").summary() == summary
+        await wait_for_sent_work(node)
+        assert await node.read(node.ref(Invoices, 1)) == ["private tenant"]
 
 
 async def test_a_restore_raises_the_floor_that_its_backup_has(new: New, tmp_path: Path) -> None:
