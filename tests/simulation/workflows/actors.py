@@ -409,12 +409,11 @@ class Player:
     async def semaphore_(self, node: Node) -> object:
         slots = asyncio.Semaphore(2 if len(node.parts) > 2 else 1)
 
-        async def limited(part: Coroutine[Any, Any, str]) -> str:
-            with contextlib.closing(part):
-                async with slots:
-                    return await part
+        async def limited(player: Player, part: Node) -> str:
+            async with slots:
+                return await player.play(part)
 
-        return await asyncio.gather(*(limited(self.branch(part)) for part in node.parts))
+        return await asyncio.gather(*(limited(replace(self), part) for part in node.parts))
 
     # ---- tasks that wait for each other ----------------------------------------------------------
 
@@ -447,20 +446,19 @@ class Player:
         """The first part sets an event, for which the others wait. If it is cancelled, nothing sets that."""
         is_ready = asyncio.Event()
 
-        async def first(part: Coroutine[Any, Any, str]) -> None:
+        async def first(player: Player, part: Node) -> None:
             try:
-                await part
+                await player.play(part)
             except Exception as error:
                 if "RunCancelled" in _names(error):
                     raise
             is_ready.set()
 
-        async def later(part: Coroutine[Any, Any, str]) -> None:
-            with contextlib.closing(part):
-                await is_ready.wait()
-                await part
+        async def later(player: Player, part: Node) -> None:
+            await is_ready.wait()
+            await player.play(part)
 
-        works = [first(self.branch(node.parts[0])), *(later(self.branch(part)) for part in node.parts[1:])]
+        works = [first(replace(self), node.parts[0]), *(later(replace(self), part) for part in node.parts[1:])]
         tasks = [_quiet(asyncio.ensure_future(work)) for work in works]
         await asyncio.wait(tasks)
         for task in tasks:
