@@ -50,7 +50,7 @@ async def rehearse(
             stdin=asyncio.subprocess.PIPE,
             stdout=output,
             stderr=output,
-            env=environment,
+            env=dict(environment),  # uvloop takes no other mapping
             cwd=folder,
         )
         try:
