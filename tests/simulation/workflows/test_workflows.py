@@ -269,3 +269,8 @@ def test_a_planted_fault_of_cancellation_is_caught(
 ) -> None:
     plant(monkeypatch)
     assert any(kind in dict(violations(seed, (), count=0)) for seed in range(10))
+
+
+@pytest.mark.slow
+def test_a_finished_step_behind_a_cancelled_new_one_blocks_no_later_replay() -> None:
+    assert not rollbacks.violations(1003)

@@ -74,8 +74,8 @@ class ReplacementGuard:
         self._cancelled: set[str] = set()
         self._cut_off: set[str] = set()
         """The records that the handler cannot reach, because it has cancelled a new step in front of them."""
-        self._abandoned_at: dict[int, int] = {}
-        """For each task, the Unix milliseconds at which its latest abandoned step began."""
+        self._abandoned: dict[int, StepRecord] = {}
+        """For each task, the latest of its replayed steps that the handler has cancelled."""
         self._last_outcome = outline.last_outcome
         self._changed_tasks: list[TaskIdentity] = []
         """The tasks that have reached a step without a record where the execution before this one has been."""
@@ -98,7 +98,7 @@ class ReplacementGuard:
         if (record := self._records.get(name)) is not None:
             self._unreached_count -= 1
             if record.status == StepStatus.ABANDONED and record.times:
-                self._abandoned_at[record.task] = record.times[0]
+                self._abandoned[record.task] = record
             if self._tried:
                 self._statements.add_recorded()
         elif self._unreached_count or self._tried:
@@ -163,9 +163,7 @@ class ReplacementGuard:
         position = self._positions.get(new.name)
         if position is None or new.name in self._run.look_ahead.cleared_repeats:
             return []
-        return [
-            record for record in self._with_same_call(new) if record.order <= position or record.name in self._cut_off
-        ]
+        return [record for record in self._with_same_call(new) if record.order <= position or self._is_cut_off(record)]
 
     def _with_same_call(self, new: StepRecord) -> list[StepRecord]:
         """Return the unreached records that have the function and the arguments of a step."""
@@ -196,7 +194,7 @@ class ReplacementGuard:
 
     def _is_endangered(self, record: StepRecord, position: float, *, by_wait: bool) -> bool:
         """Return whether an unreached record may be replaced by what the handler does at `position`."""
-        if record.name in self._cut_off or self._was_cut_off_before(record):
+        if self._is_cut_off(record):
             return False
         # Code from before a patch may have the step at any later place, so it does not get past what follows the patch.
         if self._unasked_patch(record) is not None:
@@ -205,13 +203,19 @@ class ReplacementGuard:
             return by_wait and record.order > position  # A call cannot repeat a wait.
         return record.is_open or record.order > position
 
-    def _was_cut_off_before(self, record: StepRecord) -> bool:
-        """Return whether an earlier execution has left an open step behind a new one, which it then cancelled.
+    def _is_cut_off(self, record: StepRecord) -> bool:
+        return record.name in self._cut_off or self._was_cut_off_before(record)
 
-        The task may have gone on to the open step all the same, which leaves no trace. So this does not hold if the
+    def _was_cut_off_before(self, record: StepRecord) -> bool:
+        """Return whether an earlier execution has put a new step in front of a record, and then cancelled that step.
+
+        The task may have gone on to the record all the same, which leaves no trace. So this does not hold if the
         task, or one that the history does not know, now has a new step at a place that the run has already passed.
         """
-        if not record.is_open or record.times[-1] >= self._abandoned_at.get(record.task, 0):
+        added = self._abandoned.get(record.task)
+        if added is None or not record.times or added.times[0] <= record.times[-1]:
+            return False
+        if not record.is_open and record.order < added.order:
             return False
         return all(task.is_recognised and task.path != record.task for task in self._changed_tasks)
 
@@ -319,6 +323,6 @@ class ReplacementGuard:
 
     def _may_replace(self, new: StepRecord, record: StepRecord) -> bool:
         """Return whether a wanted record is endangered, and not just a finished wait behind a new call."""
-        if record.name in self._cut_off:
+        if self._is_cut_off(record):
             return bool(new.call) and record.call == new.call
         return record.kind not in _WAITS or new.kind in _WAITS or self._unasked_patch(record) is not None
