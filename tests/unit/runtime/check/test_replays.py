@@ -279,6 +279,6 @@ async def test_is_recorded_fits_the_runs_from_before_and_after_a_forgotten_patch
     assert (effects.count("fraud"), effects.count("charge"), effects.count("ship")) == (2, 3, 3)
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 20))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in [*range(1, 20), 1013])])
 def test_generated_deployments_are_predicted(seed: int) -> None:
     assert violations(seed) == []
