@@ -183,6 +183,7 @@ class ProcessWorker:
         if self._writer is None:
             self._child.data.close()
         elif not self._writer.is_closing():
+            self._writer.close()  # On Python 3.14, `abort` alone leaves the transport in a reference cycle.
             self._writer.transport.abort()
 
     def forget(self, how: str) -> None:

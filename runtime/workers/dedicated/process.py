@@ -274,6 +274,7 @@ class DedicatedProcess:
         self.is_ending = True
         for timer in self._timers:
             timer.cancel()
+        self._timers.clear()  # A cancelled timer keeps its context, which may lead back to this process.
         self._forget_call()
         self.worker.close()  # a process that has escaped may hold the other end open
         self.gone.set_result(None)
