@@ -17,6 +17,7 @@ from typing import Any, cast
 import pytest
 
 from ringcast import Actor, At, Client, DurableActor, Node, props, using, watching
+from ringcast.discovery.member import View
 from ringcast.discovery.profile import LAN
 from ringcast.runtime.simulation.simulation import SECRET
 from ringcast.runtime.stores import MemoryStore
@@ -39,7 +40,8 @@ LIMITS = (
     "ringcast.runtime.supervision.watches.recent_stops.STOPS_MAX",
     "ringcast.runtime.supervision.rejoining.stop_log.STOPS_MAX",
     "ringcast.runtime.supervision.watches.always_on.STOPS_MAX",
-    "ringcast.runtime.supervision.watches.watch_table.NOTIFIED_MAX",
+    "ringcast.runtime.supervision.watches.ended_watches.ENDS_MAX",
+    "ringcast.runtime.supervision.names.exchange.ENDS_MAX",
     "ringcast.runtime.routing.locations.STOPPED_MAX",
     "ringcast.runtime.durable.outbox.receiver.REMEMBERED_IDS_MAX",
     "ringcast.runtime.links.peers.REMOVED_MAX",
@@ -203,6 +205,10 @@ def objects(roots: list[object]) -> Counter[str]:
             counts[holder] += 1
         if isinstance(one, types.FunctionType):  # not its globals
             waiting += ((cell, holder) for cell in one.__closure__ or ())
+            continue
+        if isinstance(one, View):  # Which of its few cached results a kept view has depends on the timing.
+            counts["results of one view"] = max(counts["results of one view"], len(getattr(one, "_results", ())))
+            waiting += ((member, holder) for member in one.members)
             continue
         if attributes:
             waiting += ((value, f"{holder}.{name}") for name, value in attributes.items())

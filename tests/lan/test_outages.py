@@ -7,7 +7,6 @@ import asyncio
 import pytest
 
 from ringcast import Actor, DurableActor, Labels, NodeConfig, props, tell
-from ringcast.errors import StaleActivation
 from ringcast.testing import cluster, simulated
 
 events: list[str] = []
@@ -145,7 +144,7 @@ class Tally(DurableActor[int], name="outages.Tally"):
 
 @pytest.mark.slow
 @simulated
-async def test_with_continue_an_actor_that_the_other_side_has_claimed_reloads_after_one_failed_save() -> None:
+async def test_with_continue_an_actor_that_the_other_side_has_claimed_reloads_at_the_merge() -> None:
     async with cluster(3, split_brain="continue") as c:
         key = next(key for key in range(100) if c.owner(c.ref(Tally, key)) is c.node(0))
         staying = c.node(0).ref(Tally, key)
@@ -157,10 +156,8 @@ async def test_with_continue_an_actor_that_the_other_side_has_claimed_reloads_af
         await c.heal()
         await c.settled()
 
-        assert await staying.total() == 1
-        with pytest.raises(StaleActivation):
-            await staying.add(100)
         assert await staying.total() == 11
+        assert await staying.add(100) == 111
 
 
 @pytest.mark.parametrize(
