@@ -202,7 +202,8 @@ def objects(roots: list[object]) -> Counter[str]:
             counts[f"entries of {holder}"] += len(cast("Collection[object]", one))
         elif not isinstance(one, str | bytes | int | float | tuple):
             holder = kind.__qualname__
-            counts[holder] += 1
+            # Each link or codec has several methods, so their sum would multiply what the timing changes.
+            counts[f"method {getattr(one, '__qualname__', '')}" if kind is types.MethodType else holder] += 1
         if isinstance(one, types.FunctionType):  # not its globals
             waiting += ((cell, holder) for cell in one.__closure__ or ())
             continue
