@@ -115,7 +115,7 @@ class DeployRequests:
         return {
             "worker": worker.note.worker,
             "release": worker.feature,
-            "is_ready": node.ready and worker.has_started,
+            "is_ready": node.ready and worker.is_started_for_good,
             "is_stuck": worker.is_stuck,
             "is_restarting": worker.must_restart.is_set(),
             "has_store": node._options.has_store,

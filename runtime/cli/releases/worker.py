@@ -96,6 +96,7 @@ class CodeWorker:
         note: What the previous process has passed on, which becomes the note for the next one.
         must_restart: Set when the node is to leave, and the process to start again.
         has_started: Whether the node has hosted its classes, and started its supervisors.
+        is_started_for_good: Whether the folder names the release too, so that the worker would start with it again.
     """
 
     node: Node
@@ -107,6 +108,7 @@ class CodeWorker:
         self.note: RestartNote = folder.take_note()
         self.must_restart = asyncio.Event()
         self.has_started = False
+        self.is_started_for_good = False
         current = folder.current()
         self._stored = current if current is not None and folder.hold(current.digest) else None
         self.release = next(filter(self._can_start, (CodeRelease.parse(self.note.target), self._stored)), None)
@@ -232,6 +234,7 @@ class CodeWorker:
                 await set_up()
                 self.has_started = True
                 await self._record_release()
+                self.is_started_for_good = True
             if not is_reported and (self.has_started or self.is_stuck or instance.parts.classes.stands_by):
                 is_reported = True
                 on_ready()

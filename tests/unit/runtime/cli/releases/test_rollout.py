@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from pathlib import Path
 from typing import Any
@@ -13,6 +14,7 @@ from ringcast import Actor, ConfigError, Node, Seeds
 from ringcast.runtime.cli.releases import collecting, deploy_requests, rollout
 from ringcast.runtime.cli.releases.archive import SIZE_MAX, ModuleSource, ReleaseArchive, digest_of
 from ringcast.runtime.cli.releases.folder import CodeFolder
+from ringcast.runtime.cli.releases.release import CodeRelease
 from ringcast.runtime.cli.releases.worker import CodeWorker
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
 
@@ -157,6 +159,22 @@ async def test_a_worker_that_cannot_start_returns_to_its_release(lab: LoopLab) -
     lab.faults.clear()
     assert (await lab.deploy(2)).exit_code == 0
     assert worker.digest == digest(2)
+
+
+async def test_the_command_ends_only_when_a_slow_disk_has_the_release(lab: LoopLab) -> None:
+    set_current = CodeFolder.set_current
+    recorded: list[CodeRelease] = []
+
+    def set_slowly(folder: CodeFolder, release: CodeRelease) -> None:
+        time.sleep(0 if release.is_settled else 0.5)
+        set_current(folder, release)
+        recorded.append(release)
+
+    worker = await lab.start("a")
+    lab.patch.setattr(CodeFolder, "set_current", set_slowly)
+    assert (await lab.deploy(1)).exit_code == 0
+    assert worker.is_up
+    assert [release.is_settled for release in recorded] == [False, True]
 
 
 async def test_the_command_stops_at_a_worker_that_does_not_come_back(lab: LoopLab) -> None:
