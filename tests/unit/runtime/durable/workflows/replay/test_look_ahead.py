@@ -13,7 +13,7 @@ import pytest
 
 from ringcast import Backoff, start
 from ringcast.testing import cluster, simulated
-from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, use
+from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, _act, acts, deploy, use
 
 
 def walk(node: Any) -> bool:
@@ -303,3 +303,25 @@ async def test_a_task_goes_on_in_later_replays_after_an_added_step_has_used_up_i
         await c.ref(Trip, 1).note("end")
         await asyncio.sleep(5)
         assert acts == ["charge", "audit", "remind", "mail"]
+
+
+@pytest.mark.parametrize(("act", "status", "later_acts"), [("charge", "blocked", []), ("mail", "done", ["mail"])])
+@simulated()
+async def test_a_step_that_ends_beside_a_new_one_does_not_spare_it_the_look_ahead(
+    act: str, status: str, later_acts: list[str]
+) -> None:
+    async def before(trip: Trip) -> None:
+        await trip._do("charge")
+        await trip._do("pack")
+        await trip._wait("wake")
+
+    async def after(trip: Trip) -> None:
+        await trip._do("pack")
+        await trip._wait("wake")
+        shipping = asyncio.ensure_future(trip._do("ship", 2))
+        await asyncio.sleep(1)
+        await trip.context.step("last", _act, act, 0.0)
+        await shipping
+
+    statuses, found = await outcome_of(before, after)
+    assert (statuses or ["done"], found) == ([status], ["ship", *later_acts])
