@@ -36,6 +36,8 @@ from tests.unit.runtime.shared.one_node import now, on_one_node
 KINDS = ("ask", "read", "stream")
 begun: Counter[int] = Counter()
 """How often each request has begun."""
+homes: dict[str, str] = {}
+"""The node on which each `SlowLoader` has last started."""
 
 
 class SlowLoader(Actor, mailbox=4):
@@ -45,6 +47,7 @@ class SlowLoader(Actor, mailbox=4):
         self._replica = self.context.replica
 
     async def on_start(self) -> None:
+        homes[str(self.context.key)] = self.context.node_id
         await asyncio.sleep(self._load_seconds)
         if self._missing_file:
             raise FileNotFoundError(self._missing_file)
@@ -254,6 +257,7 @@ async def test_the_calls_of_a_node_that_refuses_the_offer_wait_as_in_its_release
 @simulated
 async def test_a_rolling_restart_runs_every_request_once_and_promptly(seed: int) -> None:
     begun.clear()
+    homes.clear()
     rng = Random(seed)
     options: dict[str, Any] = {"size": 6} if seed % 2 else {"per_node": rng.choice([1, 2])}
     options["route"] = rng.choice([LeastBusy(), RoundRobin()])
@@ -281,9 +285,11 @@ async def test_a_rolling_restart_runs_every_request_once_and_promptly(seed: int)
         serving = asyncio.create_task(web.run(serve))
         for machine in rng.sample(range(3), 3):
             await asyncio.sleep(rng.uniform(4, 5))
+            # A node with the whole pool finishes streams twice: for the actor that moves first, and then for the rest.
+            has_whole_pool = set(homes.values()) == {c.node(machine).id}
             began = c.now
             await c.leave(machine)
-            assert c.now - began < 8
+            assert c.now - began < 8 + (stream_seconds if has_whole_pool else 0)
             await c.start(machine)
         is_over = True
         count = await serving
