@@ -78,19 +78,19 @@ class Peer:
 
 PEERS = {
     "casty": Peer("casty", "0.30.2"),
-    "xoscar": Peer("xoscar", "0.12.2"),
+    "xoscar": Peer("xoscar", "0.13.2"),
 }
 PAGE_PEERS = {
-    "pykka": Peer("pykka", "4.5.0"),
-    "dask": Peer("dask", "2026.11.0", ("distributed==2026.11.0",)),
+    "pykka": Peer("pykka", "4.6.0"),
+    "dask": Peer("dask", "2027.1.0", ("distributed==2027.1.0",)),
 }
 """Only ``page`` compares with these, and installs them."""
-QUIX = Peer("quixstreams", "3.28.1", shared=())
+QUIX = Peer("quixstreams", "3.28.2", shared=())
 """It uses no event loop, and requires an older pydantic."""
 _RESTATE = f"@restatedev/restate-server-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
 DURABLE_PEERS = {
     "dbos": Peer("dbos", "3.9.0"),
-    "restate": Peer("restate", "1.7.12", ("restate-sdk[serve]==1.5.5", "aiohttp"), _RESTATE),
+    "restate": Peer("restate", "1.8.1", ("restate-sdk[serve]==1.5.5", "aiohttp"), _RESTATE),
 }
 """``durable`` installs these when a row needs them."""
 

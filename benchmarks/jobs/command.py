@@ -31,12 +31,12 @@ CASE_SECONDS = 1200
 
 _DBOS = DURABLE_PEERS["dbos"].version
 _FOR_THE_LOAD = ("asyncpg", "psutil", "psycopg[binary,pool]")
-_PGQUEUER = Peer("pgqueuer", "1.6.0", ("pgqueuer==1.6.0", "asyncpg", "psutil"))
+_PGQUEUER = Peer("pgqueuer", "2.5.0", ("pgqueuer==2.5.0", "asyncpg", "psutil"))
 PEERS = {
     "pgqueuer": _PGQUEUER,
     "pgqueuer-shared": _PGQUEUER,
     "celery": Peer("celery", "5.7.0", ("celery[redis]==5.7.0", "hiredis", *_FOR_THE_LOAD)),
-    "procrastinate": Peer("procrastinate", "3.10.0", ("procrastinate==3.10.0", *_FOR_THE_LOAD)),
+    "procrastinate": Peer("procrastinate", "3.12.0", ("procrastinate==3.12.0", *_FOR_THE_LOAD)),
     "dbos": Peer("dbos-queue", _DBOS, (f"dbos=={_DBOS}", *_FOR_THE_LOAD)),
 }
 
