@@ -77,13 +77,15 @@ class ReplacementGuard:
         self._abandoned: dict[int, StepRecord] = {}
         """For each task, the latest of its replayed steps that the handler has cancelled."""
         self._last_outcome = outline.last_outcome
-        self._changed_tasks: list[TaskIdentity] = []
+        self._changed_tasks: set[TaskIdentity] = set()
         """The tasks that have reached a step without a record where the execution before this one has been."""
         self._wanted: list[tuple[StepRecord, StepRecord]] = []
         """What a look-ahead tries to reach, each with the new step that it is for. The earliest comes last."""
         self._tried: list[StepRecord] = []
         self._kinds_tried: set[bool] = set()
         """Whether `_wanted` has the records for a new wait (True), and for a new call (False)."""
+        self._left_out: list[StepRecord] = []
+        """The records that `_wanted` lacks, because an earlier execution seemed to have cut them off."""
         self._repeats_tried: set[str] = set()
         self._uses_left = PLACEHOLDER_USES_MAX + 10 * len(run.records)
         self._has_concluded = False
@@ -110,7 +112,7 @@ class ReplacementGuard:
             return
         self._positions[name] = self.delivered_until
         if self.delivered_until <= self._last_outcome:
-            self._changed_tasks.append(task)
+            self._changed_tasks.add(task)
 
     def new_step_cancelled(self, new: StepRecord) -> None:
         """Note that the handler has cancelled a new step, as in the loser of a race. That hides what was under way.
@@ -247,10 +249,14 @@ class ReplacementGuard:
         if repeats := self._passed_repeats(new):
             self._repeats_tried.add(new.name)
             wanted += repeats
-        # By their places, later steps endanger only what the first call and the first wait do.
+        # By their places, later steps endanger only what the first call and the first wait do, unless one of them
+        # shows that a record is not cut off after all.
+        if not all(map(self._was_cut_off_before, self._left_out)):
+            self._kinds_tried.clear()
         is_wait = new.kind in _WAITS
         if is_wait not in self._kinds_tried and (ahead := self._ahead_of(new)):
             self._kinds_tried.add(is_wait)
+            self._left_out = list(filter(self._was_cut_off_before, self._unreached_records()))
             wanted += ahead
         if wanted:
             self._wanted += [(record, new) for record in wanted]

@@ -248,12 +248,12 @@ async def test_a_step_behind_an_added_one_that_has_lost_a_race_blocks_no_later_r
         assert acts[-1:] == ["mail"]
 
 
-async def audit_then_charge(trip: Trip, charge: str, *, has_audit: bool) -> None:
+async def audit_then_charge(trip: Trip, charge: str, *, has_audit: bool, seconds: float = 1000) -> None:
     if has_audit:
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(1):
                 await trip._do("audit", 100)
-    await trip._do(charge, 1000)
+    await trip._do(charge, seconds)
 
 
 async def audit_beside_charge(trip: Trip, charge: str, *, has_audit: bool) -> None:
@@ -325,3 +325,28 @@ async def test_a_step_that_ends_beside_a_new_one_does_not_spare_it_the_look_ahea
 
     statuses, found = await outcome_of(before, after)
     assert (statuses or ["done"], found) == ([status], ["ship", *later_acts])
+
+
+@simulated()
+async def test_a_look_ahead_for_another_tasks_step_clears_no_renaming_behind_a_cancelled_step() -> None:
+    async def script(trip: Trip, charge: str, *, has_audit: bool, has_log: bool) -> None:
+        paying = asyncio.ensure_future(audit_then_charge(trip, charge, has_audit=has_audit, seconds=1))
+        if has_log:
+            await trip._do("log")
+        await trip._do("pack")
+        await paying
+        await trip._do("ship")
+        await trip._wait("end")
+
+    use(partial(script, charge="charge", has_audit=False, has_log=False))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(5)
+        await deploy(c, partial(script, charge="charge", has_audit=True, has_log=False))
+        await deploy(c, partial(script, charge="pay", has_audit=True, has_log=True))
+        assert acts == ["pack", "charge", "ship", "audit"]
+        assert [run.status async for run in c.runs(Trip)] == ["blocked"]
+
+        await deploy(c, partial(script, charge="charge", has_audit=True, has_log=True))
+        assert acts == ["pack", "charge", "ship", "audit", "log"]
+        assert [run.status async for run in c.runs(Trip)] == ["waiting"]
