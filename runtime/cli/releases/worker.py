@@ -169,10 +169,12 @@ class CodeWorker:
         if self.release is None or release.digest != self.release.digest:
             self._log.info("node restarts with another release", node=self.node.id, release=release.digest)
             self.restart(release)
-        elif release > self.release:
+            return
+        if release > self.release:
             self.release = release
             self.node._membership.update(features={CODE: release.feature})
-            await self._record_release()
+        # The worker may have heard of this release from another one, and still be writing it. The caller waits too.
+        await self._record_release()
 
     def restart(self, release: CodeRelease | None) -> None:
         """Make the node leave, and the process start again with a release."""

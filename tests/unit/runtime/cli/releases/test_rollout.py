@@ -177,6 +177,27 @@ async def test_the_command_ends_only_when_a_slow_disk_has_the_release(lab: LoopL
     assert [release.is_settled for release in recorded] == [False, True]
 
 
+async def test_a_worker_that_is_settling_by_itself_answers_only_when_its_folder_says_so(lab: LoopLab) -> None:
+    set_current = CodeFolder.set_current
+
+    def set_slowly(folder: CodeFolder, release: CodeRelease) -> None:
+        time.sleep(0.02)
+        set_current(folder, release)
+
+    started = await lab.start("a")
+    await lab.deploy(1)
+    worker = started.worker
+    assert worker.release is not None
+    release = worker.release._replace(number=worker.release.number + 1)
+    lab.patch.setattr(CodeFolder, "set_current", set_slowly)
+
+    settling = asyncio.create_task(worker.switch_to(release))  # as when it has heard of it from another worker
+    await asyncio.sleep(0)
+    await worker.answer({"action": "switch", "token": "t", "by": "t", "release": release.feature}, "", None)
+    assert worker.folder.current() == release
+    await settling
+
+
 async def test_the_command_stops_at_a_worker_that_does_not_come_back(lab: LoopLab) -> None:
     await lab.start("a")
     await lab.start("b")
