@@ -221,6 +221,11 @@ RULES: list[tuple[Callable[[Patch], None], tuple[str, ...], str]] = [
     (an_ended_run_is_not_listed, (), "run-not-listed"),
 ]
 
+SEEDS_OF_RARE_RULES = {
+    once_is_ignored_for_a_method: range(16, 36),  # one seed in eight shows it
+    a_follower_is_owed_no_restart: range(21, 100),  # one in 25, because the kill must hit an item that is not saved
+}
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("plant", "faults", "kind"), RULES, ids=[plant.__name__ for plant, _, _ in RULES])
@@ -228,7 +233,7 @@ def test_a_planted_violation_is_caught(
     plant: Callable[[Patch], None], faults: tuple[str, ...], kind: str, monkeypatch: Patch
 ) -> None:
     plant(monkeypatch)
-    seeds = range(16, 36) if plant is once_is_ignored_for_a_method else range(10)  # one seed in eight shows that
+    seeds = SEEDS_OF_RARE_RULES.get(plant, range(10))
     assert any(kind in dict(violations(seed, faults, extra=0)) for seed in seeds)
 
 
