@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError, Unreachable
 
 from ...actors.ref import display
+from ...discovery.window import release_of
 from ..activation.messages.envelope import Envelope
 from ..activation.messages.mailbox import charge, uncharge
 from ..links.link import PeerLink
@@ -67,6 +68,7 @@ class Locator:
         self._draining: dict[Route, bool] = {}
         """The routes that are leaving a former node, and whether they still wait for it."""
         node_calls.serve(rpc.DRAIN_ACTOR, self._on_drain)
+        node_calls.serve(rpc.RUNS_ELSEWHERE, self._on_runs_elsewhere)
 
     @property
     def sought_actors(self) -> Set[tuple[str, Any]]:
@@ -122,6 +124,7 @@ class Locator:
 
     def _release(self, actor_class: HostedClass, key: Any, to: str | None) -> None:
         incoming = self._routes.incoming
+        tellers: dict[str, str] = {}
         for link, envelope, hops, once in self._held.pop((actor_class.name, key), ()):
             uncharge(envelope)
             if incoming.drop_if_cancelled(link, key, envelope):
@@ -133,10 +136,27 @@ class Locator:
                 continue
             if link is not None:
                 link.grant(envelope.message, key, 1)
+                if envelope.reply_to is None and not hops:  # The forwarder itself informs the sender of an ask.
+                    tellers[link.peer] = to
             try:
                 self._router.forwarder.forward(actor_class, key, envelope, hops, once, to)
             except CallError as error:
                 incoming.refuse(None, key, envelope, error)
+        for teller, node in tellers.items():
+            self._inform(teller, actor_class.name, key, node)
+
+    def _inform(self, teller: str, name: str, key: Any, node: str) -> None:
+        """Tell the sender of a forwarded tell where the actor runs. Its later ones would be lost with this node."""
+        member = self._host.members.get(teller)
+        takes_notice = member is not None and release_of(member) > 11  # Until 0.13.
+        if takes_notice and self._node_calls.can_call(teller, rpc.RUNS_ELSEWHERE):
+            self._node_calls.notify(teller, rpc.RUNS_ELSEWHERE(name, key, node))
+
+    async def _on_runs_elsewhere(self, name: str, key: Any, node: str) -> None:
+        member = self._host.members.get(node)
+        if member is not None:
+            self._registry.locations.learn(name, key, member.identity)
+            self._routes.location_changed(name, key)
 
     async def _on_drain(self, name: str, key: Any) -> None:
         """Return once the messages that have come here for an actor have reached its node."""

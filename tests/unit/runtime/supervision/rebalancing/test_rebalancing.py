@@ -518,3 +518,31 @@ async def test_a_long_reader_that_begins_just_before_a_move_does_not_hold_up_oth
         await long_reads
         await asyncio.sleep(30)
         assert await spread(c, refs) == [1, 1]
+
+
+class Recorder(Camera):
+    async def note(self, text: str) -> None:
+        scene.notices.append((self.context.key, text))
+
+
+@simulated(profile=CALM)
+async def test_a_sender_that_only_tells_stops_depending_on_the_former_node() -> None:
+    async with cluster(1, config=CONFIG) as c:
+        refs = [await c.node(0).spawn(props(Recorder), name) for name in "ab"]
+        sender = await c.add(hosts=[])
+        await c.settled()
+        senders_refs = [await sender.lookup(Recorder, name) for name in "ab"]
+        await c.add()
+        await scene.has_moved.wait()
+        await asyncio.sleep(1)
+        [moved] = [index for index, ref in enumerate(refs) if await ref.where() == c.node(2).id]
+
+        for number in range(40):
+            await tell(senders_refs[moved].note, str(number))
+            await asyncio.sleep(0.0005)
+        await asyncio.sleep(1)
+        await c.pause(0)
+        await tell(senders_refs[moved].note, "40")
+        await asyncio.sleep(0.1)
+        assert [text for _, text in scene.notices] == [str(number) for number in range(41)]
+        await c.resume(0)
