@@ -14,7 +14,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from ringcast import Node, NodeConfig
+from ringcast import Node, NodeConfig, StoreError
 from ringcast.testing import Cluster, ClusterClient, ClusterNode, Quality
 
 from ..sick_machines import brief_contact, read_only_disk
@@ -154,7 +154,8 @@ class Faults:
         self._joins += 1
         if self._is_misdated:
             await c.until(lambda: not self._is_misdated, 10, "the right date")
-        record.faults.append(Fault(c.now, "join", node.name if node else f"node-{len(c)}"))
+        number = len(c)
+        record.faults.append(Fault(c.now, "join", node.name if node else f"node-{number}"))
         options: dict[str, Any] = {"bootstrap": "join"}
         if "weights" in record.on:
             options["config"] = replace(self._config, weight=drawn_weight(c))
@@ -164,11 +165,19 @@ class Faults:
         rng = record.random(f"script {c.now}")
         is_script = "scripts" in record.on and rng.random() < 0.7
         options["_is_script"] = is_script
-        if node is None:
-            node = await c.add(**options)
-        else:
-            await c.start(node, **options)
-        self._joins -= 1
+        try:
+            if node is None:
+                node = await c.add(**options)
+            else:
+                await c.start(node, **options)
+        except StoreError:
+            if "arbiter" not in record.on:
+                raise
+            # A node whose store decides does not start during an outage. A later round tries again.
+            await c.kill(number if node is None else node)
+            return
+        finally:
+            self._joins -= 1
         if is_script and rng.random() < 0.5:
             await node.run(partial(_serve_later, rng.uniform(0, 3)))
         await node.run(start_load)

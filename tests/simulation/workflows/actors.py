@@ -95,9 +95,7 @@ class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
     async def run(self, name: str, serial: int = 0) -> str:
         log.passes[name, str(self.context.message_id)].append(trace := Trace(is_released=log.is_released))
         node = log.nodes[name]
-        for part in node.walk():
-            if part.release is not None:  # Without this line, a release that drops a run's latest step blocks it.
-                self.context.is_recorded(f"before {part.name}")
+        self._allow_drops(node)
         try:
             await Player(self, trace, log.is_released).play(node.parts[0] if node.kind == "child" else node)
         except Exception as error:
@@ -113,6 +111,12 @@ class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
 
     async def stop(self) -> int:
         return self.context.cancel(self.run)
+
+    def _allow_drops(self, program: Node) -> None:
+        """Name the steps that a release may drop. Dropping a run's latest step would otherwise block it."""
+        for part in program.walk():
+            if part.release is not None:
+                self.context.is_recorded(f"before {part.name}")
 
     async def _mark(self, begin: Callable[[], Awaitable[str]], lent: list[str]) -> str:
         self.state.marks.append(name := await begin())
@@ -133,6 +137,7 @@ class Saga(Flow, name="workflows.Saga"):
     async def run(self, name: str, serial: int = 0) -> str:
         log.passes[name, str(self.context.message_id)].append(trace := Trace(is_released=log.is_released))
         node = log.nodes[name]
+        self._allow_drops(node)
         try:
             await Player(self, trace, log.is_released).play(node.parts[0] if node.kind == "child" else node)
         except Exception:
