@@ -36,8 +36,6 @@ from tests.unit.runtime.shared.one_node import now, on_one_node
 KINDS = ("ask", "read", "stream")
 begun: Counter[int] = Counter()
 """How often each request has begun."""
-homes: dict[str, str] = {}
-"""The node on which each `SlowLoader` has last started."""
 
 
 class SlowLoader(Actor, mailbox=4):
@@ -47,7 +45,6 @@ class SlowLoader(Actor, mailbox=4):
         self._replica = self.context.replica
 
     async def on_start(self) -> None:
-        homes[str(self.context.key)] = self.context.node_id
         await asyncio.sleep(self._load_seconds)
         if self._missing_file:
             raise FileNotFoundError(self._missing_file)
@@ -257,7 +254,6 @@ async def test_the_calls_of_a_node_that_refuses_the_offer_wait_as_in_its_release
 @simulated
 async def test_a_rolling_restart_runs_every_request_once_and_promptly(seed: int) -> None:
     begun.clear()
-    homes.clear()
     rng = Random(seed)
     options: dict[str, Any] = {"size": 6} if seed % 2 else {"per_node": rng.choice([1, 2])}
     options["route"] = rng.choice([LeastBusy(), RoundRobin()])
@@ -285,15 +281,30 @@ async def test_a_rolling_restart_runs_every_request_once_and_promptly(seed: int)
         serving = asyncio.create_task(web.run(serve))
         for machine in rng.sample(range(3), 3):
             await asyncio.sleep(rng.uniform(4, 5))
-            # A node with the whole pool finishes streams twice: for the actor that moves first, and then for the rest.
-            has_whole_pool = set(homes.values()) == {c.node(machine).id}
             began = c.now
             await c.leave(machine)
-            assert c.now - began < 8 + (stream_seconds if has_whole_pool else 0)
+            assert c.now - began < 8
             await c.start(machine)
         is_over = True
         count = await serving
         assert begun == dict.fromkeys(range(count), 1)
+
+
+@pytest.mark.parametrize("end", ["leave", "kill"])
+@simulated
+async def test_the_actors_of_a_node_that_ends_go_where_their_pool_has_fewest(end: str) -> None:
+    async with cluster(3) as c:
+        web = await c.add(hosts=[])
+        await c.settled()
+        pool = await web.pool(props(SlowLoader), name="models", size=12, route=RoundRobin())
+        for machine in range(2):
+            await getattr(c, end)(machine)
+            await c.settled()
+            await asyncio.sleep(3)
+            places = [await pool.place() for _ in range(12)]
+            assert sorted(Counter(node for node, _ in places).values()) == [6, 6]
+            await c.start(machine)
+            await c.settled()
 
 
 @pytest.mark.parametrize("machine", [0, 1])  # one of them has the supervisor
