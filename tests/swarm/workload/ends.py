@@ -92,16 +92,18 @@ async def come_back(node: Node, rng: Random) -> None:
 async def _visit(node: Node, route: list[Name]) -> None:
     # A wrong date may put the archive's expiry far ahead.
     checks_in = "dropped_parts" in record.on and "date" not in record.on
+    has_checked_in = False  # After an error the run may go on, and store a state after the visit has deleted it.
     if checks_in:
         record.check_ins.append(route[0])
         with suppress(RingcastError):
             await _guest(node, route[0]).check_in()
+            has_checked_in = True
         await asyncio.sleep(0.1)
     made = Visit(route=route)
     record.visits[made.id] = made
     with attempt(made):
         made.epoch = await _guest(node, made.route[0]).visit(made.id, 0)
-        if checks_in:
+        if has_checked_in:
             record.check_ins.remove(route[0])
 
 
