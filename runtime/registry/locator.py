@@ -147,6 +147,8 @@ class Locator:
 
     def _inform(self, teller: str, name: str, key: Any, node: str) -> None:
         """Tell the sender of a forwarded tell where the actor runs. Its later ones would be lost with this node."""
+        if self._host.is_leaving:
+            return  # A sender does not let a leaving node drain, and its next tell would overtake the others.
         member = self._host.members.get(teller)
         takes_notice = member is not None and release_of(member) > 11  # Until 0.13.
         if takes_notice and self._node_calls.can_call(teller, rpc.RUNS_ELSEWHERE):

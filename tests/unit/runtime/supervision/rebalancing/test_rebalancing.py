@@ -525,8 +525,9 @@ class Recorder(Camera):
         scene.notices.append((self.context.key, text))
 
 
+@pytest.mark.parametrize("count", [1, 40])
 @simulated(profile=CALM)
-async def test_a_sender_that_only_tells_stops_depending_on_the_former_node() -> None:
+async def test_a_sender_that_only_tells_stops_depending_on_the_former_node(count: int) -> None:
     async with cluster(1, config=CONFIG) as c:
         refs = [await c.node(0).spawn(props(Recorder), name) for name in "ab"]
         sender = await c.add(hosts=[])
@@ -537,12 +538,12 @@ async def test_a_sender_that_only_tells_stops_depending_on_the_former_node() -> 
         await asyncio.sleep(1)
         [moved] = [index for index, ref in enumerate(refs) if await ref.where() == c.node(2).id]
 
-        for number in range(40):
+        for number in range(count):
             await tell(senders_refs[moved].note, str(number))
             await asyncio.sleep(0.0005)
         await asyncio.sleep(1)
         await c.pause(0)
-        await tell(senders_refs[moved].note, "40")
+        await tell(senders_refs[moved].note, str(count))
         await asyncio.sleep(0.1)
-        assert [text for _, text in scene.notices] == [str(number) for number in range(41)]
+        assert [text for _, text in scene.notices] == [str(number) for number in range(count + 1)]
         await c.resume(0)
