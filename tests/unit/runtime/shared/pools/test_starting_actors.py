@@ -19,6 +19,7 @@ from ringcast import (
     Fatal,
     LeastBusy,
     LeastLoaded,
+    Near,
     Node,
     NodeConfig,
     RoundRobin,
@@ -305,6 +306,20 @@ async def test_the_actors_of_a_node_that_ends_go_where_their_pool_has_fewest(end
             assert sorted(Counter(node for node, _ in places).values()) == [6, 6]
             await c.start(machine)
             await c.settled()
+
+
+@simulated
+async def test_a_pool_stays_near_a_keyed_actor_of_its_own_class() -> None:
+    async with cluster(3) as c:
+        web = await c.add(hosts=[])
+        await c.settled()
+        anchor = web.ref(SlowLoader, ("eu", 1))
+        pool = await web.pool(props(SlowLoader), name="models", size=4, route=RoundRobin(), on=Near(anchor))
+        first, _ = await anchor.place()
+        await c.leave(next(node for node in c.nodes if node.id == first))
+        await asyncio.sleep(3)
+        second, _ = await anchor.place()
+        assert {(await pool.place())[0] for _ in range(4)} == {second}
 
 
 @pytest.mark.parametrize("machine", [0, 1])  # one of them has the supervisor
