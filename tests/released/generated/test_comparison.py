@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.released.generated import corrections
 from tests.released.generated.comparison import DIFF_LINES, RACE, TIMINGS, Correction, Difference, Effects, compare
 from tests.released.generated.trees import describe
 
@@ -51,23 +50,6 @@ def test_a_program_that_one_side_lacks_differs() -> None:
 def test_a_correction_holds_in_one_direction() -> None:
     assert excuses(CUT_OFF, COMPENSATED) == [CORRECTIONS[0].reason]
     assert excuses(COMPENSATED, CUT_OFF) == [None]
-
-
-@pytest.mark.parametrize(
-    ("first", "last", "is_excused"),
-    [
-        ("act swallowing.0 ends", "act swallowing.3-undo ends", True),
-        ("act swallowing.0 ends", "act swallowing.3 ends", False),
-        ("act swallowing.0 ends", "saved swallowing.3", False),
-        ("act swallowing.9-undo ends", "act swallowing.3-undo ends", False),
-    ],
-)
-def test_a_pending_cancellation_excuses_no_further_step(first: str, last: str, is_excused: bool) -> None:
-    both = ["act swallowing is cancelled", "outcome swallowing.1 ['RunCancelled']", "handler swallowing has ended"]
-    old = ["act swallowing.0 ends", *both, "act swallowing.2 ends", "outcome swallowing None"]
-    new = [first, *both, last, "outcome swallowing ['RunCancelled']"]
-    (difference,) = compare(lambda _: {"w": old}, {"w": new}, corrections.CORRECTIONS)
-    assert (difference.excuse is not None) == is_excused
 
 
 def test_a_long_diff_is_cut_unless_the_whole_is_wanted() -> None:

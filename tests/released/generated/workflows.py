@@ -19,7 +19,6 @@ from typing import Any
 from ringcast import NodeConfig, RunHandle, start, using
 from ringcast.testing import Cluster, Quality, cluster, run
 from tests.released.generated.comparison import Effects
-from tests.released.generated.corrections import CANCELLED, UNDO, WITH_CHILDREN
 from tests.released.generated.journal import Journal, restore
 from tests.simulation.trees.story import CALM
 from tests.simulation.workflows import actors
@@ -27,6 +26,11 @@ from tests.simulation.workflows.actors import Flow, Log, Register, Saga, SharedR
 from tests.simulation.workflows.handles import followed
 from tests.simulation.workflows.programs import Node, draw, draw_saga
 
+UNDO = "-undo"
+"""The end of the name of each part that stands in an ``except`` or a ``finally``."""
+CANCELLED = "is cancelled"
+"""The words of the act that stands for a call of ``cancel``."""
+WITH_CHILDREN = f"{CANCELLED} with its children"
 SETTINGS = ("one node", "two nodes", "replay", "upgrade")
 """With "replay", each run is resumed after each step. With "upgrade", the runs begin on a node of the release, which
 is killed, and go on with the same store under a deployment that adds and drops some steps."""
