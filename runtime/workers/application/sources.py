@@ -31,7 +31,9 @@ wanted: set[str] = set()
 """Names that are imported by code without a module, such as the functions of a notebook."""
 
 _IMPORT = re.compile(
-    rb"(?:^|[:;])[ \t]*(?:from[ \t]+([.\w\x80-\xff]+)[ \t]+)?import\b[ \t]*(\([^()]*\)|(?:\\\r?\n|[^\n;#])*)", re.M
+    rb"(?:^|[:;])[ \t]*(?:lazy[ \t]+)?(?:from[ \t]+([.\w\x80-\xff]+)[ \t]+)?"
+    rb"import\b[ \t]*(\([^()]*\)|(?:\\\r?\n|[^\n;#])*)",
+    re.M,
 )
 _NAME = re.compile(r"(?:^|,)[\s(\\]*([\w.]+)")
 _PACKAGES = re.compile(r"[/\\](?:site|dist)-packages[/\\]")

@@ -96,6 +96,12 @@ def total():
     assert {"one", "seven"}.isdisjoint(sys.modules)
 
 
+def test_the_search_for_imports_knows_lazy_ones() -> None:
+    text = b"lazy import one, two as b\nlazy from .three import n\nif x: lazy  from four import (m)\nlazy = important"
+    found = sources._imports_in(text, "shop")
+    assert list(found) == ["one", "two", "shop.three", "shop.three.n", "four", "four.m"]
+
+
 def test_a_reloaded_module_replaces_the_old_one_and_the_nodes_own(
     pool: Executor, far: Machine, project: Project
 ) -> None:
