@@ -15,7 +15,6 @@ from ringcast.errors import NOT_SENT, NodeStopped, Unreachable
 
 from ...actors.ref import display
 from ...discovery.features import UNLIMITED
-from ...discovery.window import THIS_RELEASE, release_of
 
 if TYPE_CHECKING:
     from ...discovery.member import Member
@@ -120,5 +119,4 @@ class KeptMessages:
 
 
 def _can_keep(member: Member) -> bool:
-    is_current = release_of(member) >= THIS_RELEASE  # A node of 0.11 would refuse the message. Until 0.13.
-    return is_current and not member.leaving and UNLIMITED in member.features
+    return not member.leaving and UNLIMITED in member.features

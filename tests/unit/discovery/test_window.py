@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from ringcast import ConfigError, NodeStopped
-from ringcast.discovery.features import DECIDER, HOLDS, HOSTING, PATHS, SPARES_CALLERS
+from ringcast.discovery.features import HOLDS
 from ringcast.discovery.member import Member
 from ringcast.discovery.messages.agreement import Apply, Charter, Decided, Meet, Release, Unfit
 from ringcast.discovery.messages.claims import Status
 from ringcast.discovery.messages.effects import InstallView, LeaseUntil, Record, TooOld
-from ringcast.discovery.messages.fields import ID_BYTES_MAX, LABELS_MAX, TEXT_MAX
+from ringcast.discovery.messages.fields import ID_BYTES_MAX, TEXT_MAX
 from ringcast.discovery.messages.membership import Gossip
 from ringcast.discovery.window import THIS_RELEASE, is_about_releases, refusal_of_member, release_of
 from ringcast.runtime.node import features
@@ -26,24 +26,15 @@ def listing(one: Member, listed: str) -> Member:
     return replace(one, features={**one.features, HOLDS: listed})
 
 
-def crowded(one: Member, *dropped: str) -> Member:
-    """Return a record that labels have filled, at the cost of some features."""
-    kept = {name: value for name, value in one.features.items() if name not in dropped}
-    return replace(one, features=kept, labels={str(number): "" for number in range(LABELS_MAX - len(kept))})
-
-
-BEFORE = listing(B, SPARES_CALLERS)
-LIMITED_BEFORE = listing(replace(B, id="edge.1"), f"closed_pins,needs,{SPARES_CALLERS},weight=100")
-OLD = listing(C, "closed_pins")
+BEFORE = listing(B, f"release={THIS_RELEASE - 1}")
+OLD = listing(C, "closed_pins,needs,spares")
 
 
 def test_the_release_of_a_member() -> None:
-    assert [release_of(one) for one in (ME, BEFORE, OLD, Member("a", "a:1"))] == [THIS_RELEASE, 11, 10, 10]
+    assert [release_of(one) for one in (ME, BEFORE, OLD, Member("a", "a:1"))] == [13, 12, 11, 11]
 
 
-@pytest.mark.parametrize(
-    "other", [B, BEFORE, LIMITED_BEFORE, crowded(BEFORE), listing(B, f"release={THIS_RELEASE + 1}")]
-)
+@pytest.mark.parametrize("other", [B, BEFORE, listing(B, f"release={THIS_RELEASE + 1}")])
 def test_the_same_and_the_neighbouring_releases_are_welcome(other: Member) -> None:
     assert refusal_of_member(ME, other) == ""
 
@@ -51,12 +42,8 @@ def test_the_same_and_the_neighbouring_releases_are_welcome(other: Member) -> No
 @pytest.mark.parametrize(
     ("other", "said"),
     [
-        (OLD, "runs ringcast 0.10 or older, too old for a cluster with 0.12. Upgrade one release at a time"),
+        (OLD, "runs ringcast 0.11 or older, too old for a cluster with 0.13. Upgrade one release at a time"),
         (listing(C, "release=9"), "runs ringcast 0.9, too old"),
-        (crowded(BEFORE, PATHS), "fewer labels"),
-        (crowded(BEFORE, HOSTING), "fewer labels"),
-        (crowded(BEFORE, HOLDS, PATHS, HOSTING), "fewer labels"),
-        (crowded(replace(BEFORE, features={**BEFORE.features, DECIDER: "5.0"})), "fewer labels"),
     ],
 )
 def test_a_refusal_says_why_and_fits_into_a_message(other: Member, said: str) -> None:
@@ -129,7 +116,7 @@ def test_a_view_from_a_data_dir_may_list_old_members_unless_one_still_runs(upgra
 async def test_an_older_node_that_joins_gets_the_way_out_and_no_other_advice(monkeypatch: pytest.MonkeyPatch) -> None:
     async with cluster(1) as c:
         monkeypatch.setattr(features, "THIS_RELEASE", THIS_RELEASE - 2)
-        with pytest.raises(ConfigError, match=r"0\.10, too old for a cluster with 0\.12.* start them on 0\.12$"):
+        with pytest.raises(ConfigError, match=r"0\.11, too old for a cluster with 0\.13.* start them on 0\.13$"):
             await c.add()
         assert len(c.node(0).members) == 1
 
@@ -139,7 +126,7 @@ async def test_a_node_does_not_join_an_older_cluster(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(features, "THIS_RELEASE", THIS_RELEASE - 2)
     async with cluster(2) as c:
         monkeypatch.undo()
-        with pytest.raises(ConfigError, match=r"0\.10, too old for a cluster with 0\.12.* start them on 0\.12$"):
+        with pytest.raises(ConfigError, match=r"0\.11, too old for a cluster with 0\.13.* start them on 0\.13$"):
             await c.add()
         assert len(c.node(0).members) == 2
 
@@ -153,7 +140,7 @@ async def test_a_running_node_stops_when_the_others_admit_an_older_one(monkeypat
         monkeypatch.setattr("ringcast.discovery.agreement.applications.refusal_of_member", refuse_nobody)
         monkeypatch.setattr(features, "THIS_RELEASE", THIS_RELEASE - 2)
         await c.add()
-        with pytest.raises(NodeStopped, match=r"too old for a cluster with 0\.12"):
+        with pytest.raises(NodeStopped, match=r"too old for a cluster with 0\.13"):
             await newest.run(lambda node: node.serve_forever())
         await c.until(lambda: newest.id not in {one.id for one in c.node(0).members}, 10, "a view without it")
         await c.kill(newest)
