@@ -8,14 +8,20 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 exec </dev/null
 export PIP_DISABLE_PIP_VERSION_CHECK=1
 export PIP_COMPILE=0 # compile each module once, when it is first imported
+export PIP_UPGRADE_STRATEGY=eager # --upgrade includes indirect dependencies, as it does with uv
 export TESTS_NEED_PROGRAMS=1 # see tests/servers.py
 export PATH="$PATH:/usr/sbin:/sbin"
 unset PYTHONDONTWRITEBYTECODE
 
-versions=(3.14 3.15)
+version=$(<.python-version) # of Python, for every stage that asks for no other
+# shellcheck disable=SC2034 # the other scripts use it
+oldest=3.14 # the oldest Python that the package supports
+venv=.venv # the virtual environment of $version; that of another Python has its version appended
+libraries=(--upgrade) # the options of pip and uv that choose the libraries' versions
 stages=()
 scratch=$(mktemp -d)
 results=$scratch # the folder with each stage's commit, output, times and exit status; see keep_results_in
+resume_command=$0
 NOT_HERE=77 # the exit status of a stage whose Python or server cannot be had
 
 clean_up() {
@@ -27,16 +33,14 @@ trap clean_up EXIT
 
 # --- What a stage needs
 
-# Prints the path of the first of the given Python versions that the system, the path or pyenv has.
+# Prints the path of a Python of version $1 that the system, the path or pyenv has.
 installed_python() {
-  local version candidate
-  for version in "$@"; do
-    for candidate in {/usr/bin/,}"python$version" "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/"$version".*/bin/python; do
-      if "$candidate" -c "import sys, ensurepip; sys.exit('%d.%d' % sys.version_info[:2] != '$version')" 2>/dev/null; then
-        "$candidate" -c 'import sys; print(sys.executable)'
-        return
-      fi
-    done
+  local candidate
+  for candidate in {/usr/bin/,}"python$1" "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/"$1".*/bin/python; do
+    if "$candidate" -c "import sys, ensurepip; sys.exit('%d.%d' % sys.version_info[:2] != '$1')" 2>/dev/null; then
+      "$candidate" -c 'import sys; print(sys.executable)'
+      return
+    fi
   done
   return 1
 }
@@ -67,33 +71,64 @@ fastest_python() {
   fi
 }
 
-# Creates .venv with the oldest Python, or with $PYTHON, and puts uv there: it installs five times as fast as pip.
-need_installer() {
-  [ -e .venv/bin/pip ] || make --silent .venv/bin/pip PYTHON="${PYTHON:-$(installed_python "${versions[@]}")}" || return
-  [ -e .venv/bin/uv ] || .venv/bin/python -m pip install --quiet uv || true
+# Creates the virtual environment $1 anew, with Python $2 and the options $3... A stage that asks for another version
+# than the project's ends as "not run" if there is none.
+create_venv() {
+  local python
+  if ! python=$(fastest_python "$2"); then
+    echo "Python $2 was not found. Install it, or micromamba to fetch it."
+    [ "$2" = "$version" ] || exit "$NOT_HERE"
+    exit 1
+  fi
+  "$python" -m venv --clear "${@:3}" "$1"
 }
 
-# Installs the extra $1 into the virtual environment $2, which Python $3 creates. uv does not read pip's settings, so
-# pip takes over where uv fails.
+# Prints the virtual environment of Python $1.
+venv_of() {
+  if [ "$1" = "$version" ]; then echo "$venv"; else echo "$venv-$1"; fi
+}
+
+# Prepares the virtual environment of Python $1, once in each run. One that has another Python is replaced.
+need_venv() {
+  local folder
+  folder=$(venv_of "$1")
+  [ -e "$scratch/prepared-$1" ] && return
+  if [[ ! -e $folder/bin/pip || $("$folder/bin/python" --version 2>&1) != "Python ${1%t}."* ]]; then
+    create_venv "$folder" "$1"
+  fi
+  # Without these files, make installs each extra again, and so its libraries get the versions of this run.
+  rm -f "$folder"/{runtime,http,test,docs,dev}
+  if [ "$1" = "$version" ]; then
+    # uv installs five times as fast as pip.
+    "$venv/bin/python" -m pip install --quiet "${libraries[@]}" uv || true
+  fi
+  touch "$scratch/prepared-$1"
+}
+
+# Installs the extra $1 for Python $2, by default the project's. uv does not read pip's settings, so pip takes over
+# where uv fails.
 need_extra() {
-  local venv=${2:-.venv}
-  need_installer || return
-  local target=(--silent "$venv/$1" VENV="$venv" PYTHON="${3:-}")
-  make "${target[@]}" PIP=".venv/bin/uv pip install --quiet --python $venv/bin/python" || make "${target[@]}"
+  local folder
+  folder=$(venv_of "${2:-$version}")
+  need_venv "$version"
+  need_venv "${2:-$version}"
+  local target=(--silent "$folder/$1" VENV="$folder")
+  make "${target[@]}" PIP="$venv/bin/uv pip install --python $folder/bin/python --quiet ${libraries[*]}" ||
+    make "${target[@]}" PIP="$venv/bin/pip --python $folder/bin/python install --quiet ${libraries[*]}"
 }
 
-# Creates the virtual environment $1 anew, and installs $2... there. It has the Python of .venv.
+# Creates the virtual environment $1 anew with Python $2, and installs $3... there.
 install_into() {
-  need_installer
-  .venv/bin/python -m venv --clear --without-pip "$1"
-  .venv/bin/uv pip install --quiet --python "$1/bin/python" "${@:2}" ||
-    .venv/bin/python -m pip --python "$1/bin/python" install --quiet "${@:2}"
+  need_venv "$version"
+  create_venv "$1" "$2" --without-pip
+  "$venv/bin/uv" pip install --python "$1/bin/python" --quiet "${libraries[@]}" "${@:3}" ||
+    "$venv/bin/pip" --python "$1/bin/python" install --quiet "${libraries[@]}" "${@:3}"
 }
 
 # Installs the named programs of tests/servers.py, or all of them.
 need_programs() {
-  need_installer
-  .venv/bin/python -m tests.servers "$@"
+  need_venv "$version"
+  "$venv/bin/python" -m tests.servers "$@"
 }
 
 # --- Running stages
@@ -182,7 +217,7 @@ report() {
     say "$stage failed; run it again from its start with: $0 $stage"
     tail -n 40 "$results/$stage.log"
   done
-  [ "$results" = "$scratch" ] || say "To resume with what has not passed, run $0 without arguments."
+  [ "$results" = "$scratch" ] || say "To resume with what has not passed, run: $resume_command"
   exit 1
 }
 
@@ -224,7 +259,7 @@ unless_passed() {
 forget() {
   local stage
   for stage in "$@"; do
-    rm -f "$results/$stage".{commit,status,passed,passed-commands,earlier,earlier.log,cpu}
+    rm -f "$results/$stage".{commit,status,passed,passed-commands,passed-source,earlier,earlier.log,cpu}
   done
 }
 

@@ -1,7 +1,8 @@
 """Divides tests between two Python versions for `.ci/full`. Those whose subject differs between versions run on both.
 
 Most slow tests repeat code that the quick tests cover, with more seeds, faults, stores or processes, so the oldest and
-the newest version share them. All quick tests run on the newest, so the others get only `ON_EVERY_PYTHON`.
+the newest version share them. `.ci/full thorough` runs all quick tests on the newest, so here the others get only
+`ON_EVERY_PYTHON`.
 """
 
 import zlib

@@ -12,7 +12,7 @@ jobs:
   check:
     strategy:
       matrix:
-        command: [.ci/run, .ci/full upgrades, .ci/full releases]
+        command: [.ci/run, .ci/full thorough, .ci/full upgrades, .ci/full releases]
     uses: ./.github/workflows/stages.yml
     with:
       command: ${{ matrix.command }}
@@ -28,7 +28,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.15"
+          python-version-file: .python-version
       - run: python -m pip install build && python -m build --wheel
       - name: Check that the tag names the version in pyproject.toml
         run: test -f "dist/ringcast-${GITHUB_REF_NAME#v}-py3-none-any.whl"

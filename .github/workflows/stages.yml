@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: python:3.14-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v5

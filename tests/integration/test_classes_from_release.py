@@ -32,7 +32,7 @@ def store() -> Iterator[str]:
         yield server.address
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_every_kind_of_declaration_works_on_an_upgraded_worker(store: str, tmp_path: Path) -> None:
     source = await asyncio.to_thread(extract, RELEASES[-1], tmp_path / "release")
     worker = Node(

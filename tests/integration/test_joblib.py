@@ -161,7 +161,7 @@ def test_an_initializer_and_a_thread_limit_take_effect_and_other_options_are_nam
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_large_arrays_of_every_kind_are_shared(tmp_path: Path) -> None:
     numpy.save(tmp_path / "table.npy", plain := numpy.arange(1 << 19))
     masked, records = numpy.ma.masked_less(plain, 5), plain.view([("n", plain.dtype)]).view(numpy.rec.recarray)

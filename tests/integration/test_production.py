@@ -160,7 +160,7 @@ def test_the_page_shows_the_image_that_is_shipped() -> None:
     assert block_with("CMD [") == (ROOT / "deploy/service.Containerfile").read_text()
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_a_rolling_deployment_fails_no_request_and_books_each_order_once(platform: Platform) -> None:
     command = json.loads(block_with("CMD [").rpartition("CMD ")[2])
     old = await asyncio.gather(platform.serve(command, "/ready"), platform.serve(command, "/ready"))

@@ -31,7 +31,7 @@ async def broken(case: str) -> list[str]:
     return [f"{figure.what}: {figure.measured}" for figure in counts if not figure.is_kept]
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_one_of_two_replicas_goes_on_alone_and_the_other_comes_back() -> None:
     assert await broken(SHORT) == []
 

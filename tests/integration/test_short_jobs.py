@@ -29,7 +29,7 @@ async def nothing(number: int) -> None:
     pass
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("how", ["send", "enqueue"])
 async def test_a_job_in_a_burst_takes_at_most_0_4_commits(how: str) -> None:
     jobs = 512

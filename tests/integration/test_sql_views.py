@@ -23,7 +23,7 @@ from ringcast.stores import store_at
 from tests.servers import postgresql_server, program, redis_server
 from tests.unit.runtime.cli.beside_nodes import invoke
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 
 VIEW = '''"Open ""tickets"" {x}; --"'''
 

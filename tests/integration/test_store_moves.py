@@ -38,7 +38,7 @@ def succeeds(*words: object) -> str:
 
 
 @pytest.mark.parametrize("origin", ["sqlite", "postgresql", "redis"])
-@pytest.mark.parametrize("commit", [FIRST, pytest.param("e849f8e", marks=pytest.mark.smoke)])
+@pytest.mark.parametrize("commit", [FIRST, pytest.param("e849f8e", marks=pytest.mark.thorough)])
 def test_what_a_release_has_stored_works_in_another_kind_of_store(commit: str, origin: str, tmp_path: Path) -> None:
     data = HERE / f"data-{commit}"
     with contextlib.ExitStack() as stack:

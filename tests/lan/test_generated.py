@@ -26,7 +26,7 @@ from .story import check
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", [*range(6), 6127, 30147])
 def test_all_that_should_run_does_so_once_after_each_healing(seed: int) -> None:
     check(seed)
@@ -72,7 +72,7 @@ def test_a_planted_bug_is_found(
         check_many()
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(3))
 def test_devices_keep_their_checkpoints_and_timers(seed: int) -> None:
     assert check_devices(seed)["writes"] > 20
@@ -96,7 +96,7 @@ def test_a_bug_that_is_planted_among_the_devices_is_found(
         list(map(check_devices, range(150)))
 
 
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), *range(1, 12)])
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.thorough), *range(1, 12)])
 def test_a_machine_that_starts_alone_overwrites_nothing_that_it_has_missed(seed: int) -> None:
     check_lone_start(seed)
 

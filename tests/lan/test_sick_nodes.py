@@ -168,7 +168,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_a_process_without_descriptors_logs_that_and_keeps_serving(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RINGCAST_LOG", "error")
     command = [sys.executable, "-c", LEAKING_NODE, new_cluster()]

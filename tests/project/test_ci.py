@@ -7,10 +7,14 @@ import re
 import shutil
 import subprocess
 import sys
+import time
+import tomllib
 from collections import Counter
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from tests.search import PYTEST, Generator, all_generators, search
 from tests.swarm.switches import SWITCHES, drawn
@@ -31,6 +35,18 @@ stage_step() {
 }
 run_named "$@"
 resume step-c
+"""
+
+IMITATED_TOOLS = """
+chrt() { :; }
+need_extra() { :; }
+need_programs() { :; }
+PATH=$PWD/.venv/bin:$PATH
+"""
+
+IMITATED_PROGRAM = """#!/bin/sh
+echo "${0##*/} $*" >>commands
+! echo "$*" | grep -qf failing
 """
 
 OVERLAPPING_WORK = r"""
@@ -90,6 +106,7 @@ class Checkout:
     def __init__(self, root: Path) -> None:
         self.root = root
         shutil.copytree(ROOT / ".ci", root / ".ci")
+        shutil.copy(ROOT / ".python-version", root)
         self.git("init")
         self.first_commit = self.commit("first")
 
@@ -201,6 +218,73 @@ def test_results_for_another_version_do_not_count(checkout: Checkout) -> None:
     checkout.git("add", "ringcast")
     checkout.commit("set the version")
     assert checkout.run() == "abc"
+
+
+def run_thorough(checkout: Checkout, failing: str = "nothing") -> str:
+    """Run `.ci/full thorough` with programs that fail if their arguments contain a text. Return their command lines."""
+    root = checkout.root
+    if not (root / ".venv").exists():
+        for folder in (".venv/bin", "ringcast", "actors", "discovery", "runtime"):
+            (root / folder).mkdir(parents=True)
+        for name in ("make", "python", "coverage"):
+            (root / ".venv/bin" / name).write_text(IMITATED_PROGRAM)
+            (root / ".venv/bin" / name).chmod(0o755)
+        with (root / ".ci/stages.sh").open("a") as script:
+            script.write(IMITATED_TOOLS)
+    (root / "commands").write_text("")
+    (root / "failing").write_text(failing)
+    done = subprocess.run([".ci/full", "thorough"], cwd=root, capture_output=True, text=True)
+    assert (done.returncode == 0) == (failing == "nothing"), done.stdout + done.stderr
+    assert done.returncode == 0 or done.stdout.endswith("run: .ci/full thorough\n")
+    return (root / "commands").read_text()
+
+
+def test_the_thorough_check_resumes_and_then_starts_over(checkout: Checkout) -> None:
+    everything = sorted(run_thorough(checkout, failing="pyright").splitlines())
+    assert run_thorough(checkout) == "make pyright\n"
+    assert sorted(run_thorough(checkout).splitlines()) == everything
+
+
+def test_the_thorough_check_does_not_resume_that_of_another_day(checkout: Checkout) -> None:
+    everything = sorted(run_thorough(checkout, failing="pyright").splitlines())
+    yesterday = time.time() - 24 * 3600
+    for file in (checkout.root / "build/thorough").iterdir():
+        os.utime(file, (yesterday, yesterday))
+    assert sorted(run_thorough(checkout).splitlines()) == everything
+
+
+def test_coverage_is_resumed_only_for_the_same_source(checkout: Checkout) -> None:
+    passed = checkout.root / "build/thorough/coverage.passed"
+    assert "coverage erase" in run_thorough(checkout, failing="COVER=1")
+    passed.touch()
+    assert "coverage erase" not in run_thorough(checkout, failing="coverage-bounds")
+    assert passed.exists()
+    (checkout.root / "runtime/node.py").write_text("changed = True")
+    assert "coverage erase" in run_thorough(checkout)
+    assert not passed.exists()
+
+
+def test_the_full_check_has_each_thorough_stage_once(checkout: Checkout) -> None:
+    run_thorough(checkout)
+    thorough = re.findall(r"^(\S+) .* passed$", (checkout.root / "build/thorough/report.txt").read_text(), re.MULTILINE)
+    stages = subprocess.check_output([".ci/full", "--list"], cwd=checkout.root, text=True).split()
+    assert "coverage" in thorough
+    assert {stages.count(stage) for stage in thorough} == {1}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the pins are for Linux")
+def test_each_requirement_has_a_pin_that_it_allows() -> None:
+    lines = (ROOT / ".ci/pins.txt").read_text("utf-8").splitlines()
+    pins = dict(line.split("==") for line in lines if not line.startswith("#"))
+    settings = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+    extras = settings["project"]["optional-dependencies"]
+    groups = [settings["build-system"]["requires"], settings["project"]["dependencies"], *extras.values()]
+    for needed in (Requirement(line) for group in groups for line in group):
+        if needed.name == "ringcast" or (needed.marker and not needed.marker.evaluate()):
+            continue
+        pin = pins.get(canonicalize_name(needed.name))
+        assert pin is not None, f"{needed} has no pin: run .ci/renew-pins"
+        assert needed.specifier.contains(pin, prereleases=True), f"{needed} excludes {pin}: run .ci/renew-pins"
 
 
 def test_the_fixed_swarm_seeds_turn_each_switch_on_and_off() -> None:

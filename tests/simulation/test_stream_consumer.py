@@ -148,7 +148,7 @@ async def check_generated_stream(seed: int, faults: list[str]) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_the_promise_holds_through_every_kind_of_fault() -> None:
     run(lambda: check_generated_stream(0, FAULTS))
 

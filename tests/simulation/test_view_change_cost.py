@@ -21,7 +21,7 @@ from ringcast.runtime.links.outbound import LinkWriter
 from ringcast.runtime.routing.incoming import IncomingMessages
 from ringcast.runtime.simulation import Simulation
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 
 NODES = 10
 PEERS = NODES - 2

@@ -4,7 +4,7 @@ Each target runs in its own process for its share of the time, starting from its
 hang or use too much memory are written to found/. After a fix, move the input to the target's corpus, which the tests
 replay. Other new inputs stay in found/corpus/ for the next run.
 
-Needs atheris, which the `dev` extra installs on platforms that have a wheel.
+Needs atheris, which the `dev` extra installs where it has a wheel: on Python 3.14, which `make fuzz` therefore uses.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def main() -> int:
     parser.add_argument("targets", nargs="*", metavar="TARGET")
     options = parser.parse_args()
     if importlib.util.find_spec("atheris") is None:
-        print("atheris is not installed: it has wheels for CPython on Linux, on x86-64 only", file=sys.stderr)
+        print("atheris is not installed: it has wheels for CPython 3.14 on Linux, on x86-64 only", file=sys.stderr)
         return 2
     # Instrumenting takes many seconds, so it is done once, and the processes are forked.
     atheris: Any = importlib.import_module("atheris")

@@ -68,7 +68,7 @@ class Engine:
 del conformance.DurableEngineSuite.pytestmark  # anyio's plugin would run the tests in another loop than the fixture
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 class TestPydanticAi(conformance.DurableEngineSuite):
     @pytest.fixture
     async def engine(self, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Engine]:

@@ -52,7 +52,7 @@ async def restart(c: Any, library: str, change: str) -> None:
     await c.settled()
 
 
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), *range(1, 6)])
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.thorough), *range(1, 6)])
 @simulated
 async def test_each_call_acts_once_and_only_if_approved(library: str, seed: int) -> None:
     rng = random.Random(seed)

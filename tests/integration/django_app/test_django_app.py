@@ -84,7 +84,7 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_broken_connections_are_replaced_around_plain_and_async_jobs(project: Project) -> None:
     project.append("shop/settings.py", "DATABASES['default']['OPTIONS'] = {}\n")
     project.variables |= {"ADDRESS": f"{project.address()}?application_name=other", "PGAPPNAME": "django"}
@@ -310,7 +310,7 @@ class Committed(TransactionTestCase):
 @pytest.mark.parametrize(
     "runner",
     [
-        pytest.param(["manage.py", "test"], marks=pytest.mark.smoke, id="django"),
+        pytest.param(["manage.py", "test"], marks=pytest.mark.thorough, id="django"),
         pytest.param(["manage.py", "test", "--parallel", "2"], id="parallel"),
         pytest.param(["-m", "pytest", "-q", "--no-migrations"], id="pytest"),
     ],

@@ -531,7 +531,7 @@ def two_workers(site: Project, **variables_of_second: str) -> Generator[None]:
             yield
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_an_old_worker_hands_a_new_task_to_a_new_one(site: Project) -> None:
     site.append("shop/work.py", ONLY_IN_THE_NEW_RELEASE)
     with two_workers(site, RELEASE="old"):

@@ -20,7 +20,7 @@ from tests.integration.enqueue.shop import NOWHERE, TIMEOUT, Address, Database, 
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.parametrize("driver", [pytest.param("asyncpg", marks=pytest.mark.smoke), "psycopg"])
+@pytest.mark.parametrize("driver", [pytest.param("asyncpg", marks=pytest.mark.thorough), "psycopg"])
 async def test_only_the_messages_of_the_open_transaction_are_listed(database: Database, driver: str) -> None:
     init_store(f"{database.address}?schema=work")
     client = Client(NOWHERE)

@@ -276,7 +276,7 @@ async def test_what_cannot_be_one_commit_is_refused(database: Database, tmp_path
                 await node.send(database.admin, node.ref(Ledger, "a").record, 1)
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_the_memory_store_follows_a_session_of_sqlalchemy(database: Database) -> None:
     engine = create_async_engine(database.address.replace("postgresql:", "postgresql+asyncpg:"), poolclass=NullPool)
     async with database.node(store="memory:") as node, AsyncSession(engine) as session:

@@ -28,7 +28,7 @@ async def may_send(address: str) -> bool:
     return True
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_messages_can_be_sent_before_any_node_has_started(database: Database) -> None:
     address = f"{database.address}?schema=work"
     await asyncio.gather(*(asyncio.to_thread(init_store, address) for _ in range(3)))

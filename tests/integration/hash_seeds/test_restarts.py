@@ -32,7 +32,7 @@ def live(source: Path, folder: Path, hash_seed: int, phase: str) -> tuple[list[d
     return json.loads(done.stdout), done.stderr
 
 
-@pytest.mark.parametrize("change", [pytest.param("restart", marks=pytest.mark.smoke), "upgrade", "rollback"])
+@pytest.mark.parametrize("change", [pytest.param("restart", marks=pytest.mark.thorough), "upgrade", "rollback"])
 def test_each_step_acts_once_and_a_retry_finds_its_run(
     change: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -51,7 +51,7 @@ print(first[0], first[1:] != second[1:], results == run(main, seed=1))
 """
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_a_scripts_job_has_the_clock_and_the_randomness_of_its_simulation(tmp_path: Path) -> None:
     assert output_of(SIMULATED, tmp_path) == "300 True True\n"
 

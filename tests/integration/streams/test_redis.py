@@ -44,7 +44,7 @@ def has_loaded(server: Server) -> bool:
     return False
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", ["meters.py", "redis_log.py", "kafka_log.py"])
 def test_the_guide_shows_the_code_of_the_example(name: str) -> None:
     """The other tests import the example, and so cover the guide too."""

@@ -83,7 +83,7 @@ async def cut_at_each_packet(setup: str, way: str, address: str, database: Datab
 @pytest.mark.parametrize(
     ("setup", "way"),
     [
-        pytest.param(setup, way, marks=pytest.mark.smoke if (setup, way) == ("sqlalchemy+asyncpg", "call") else ())
+        pytest.param(setup, way, marks=pytest.mark.thorough if (setup, way) == ("sqlalchemy+asyncpg", "call") else ())
         for setup in SETUPS
         for way in WAYS
     ],

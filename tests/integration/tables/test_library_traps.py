@@ -53,7 +53,7 @@ def _no_scripts() -> None:
     scripts.clear()
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 @each_engine
 async def test_a_hook_that_runs_sql_on_each_checkout_does_not_keep_the_turn_from_committing(
     library: str, database: Database

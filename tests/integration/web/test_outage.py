@@ -99,7 +99,7 @@ def check_error_with_a_command(page: Page) -> None:
     assert page.evaluate("error => runNotes({ error })[0].textContent", error) == error
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_the_first_screen_names_the_error_before_any_job_has_failed(tmp_path: Path) -> None:
     with Commands(tmp_path) as commands:
         up = ("up", "outage", "--http=127.0.0.1:0", "--config=dashboard_values=true")

@@ -38,7 +38,7 @@ def test_each_alert_fires_and_stops() -> None:
     assert set(re.findall(r"Ringcast\w+", rules.read_text())) == set(re.findall(r"Ringcast\w+", cases.read_text()))
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_an_operator_finds_out_what_is_wrong(tmp_path: Path) -> None:
     """One test, so that parallel runs too start only one browser and one cluster."""
     expect.set_options(timeout=LIMIT * 1000)

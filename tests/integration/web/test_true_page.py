@@ -78,7 +78,7 @@ async def fail_three_jobs(node: Node) -> None:
         await heard.result()
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_the_list_of_failed_jobs_agrees_with_their_count_and_follows_their_repair(node: Node) -> None:
     loop = asyncio.get_running_loop()
 

@@ -58,7 +58,7 @@ def on_macos(*arguments: str) -> tuple[str, str]:
     return done.stdout, done.stderr
 
 
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_a_child_process_is_on_macos_too() -> None:
     program = f"{LOOK}\nsys.stdout.flush(); subprocess.run([sys.executable, '-c', {LOOK!r}])"
     assert on_macos("-c", program) == ("True KqueueSelector\nFalse False\n" * 2, "")

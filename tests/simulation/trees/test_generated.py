@@ -7,7 +7,7 @@ import pytest
 from . import mass_loss, spreading
 from .story import check
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 
 
 @pytest.mark.parametrize("seed", [*range(10), 23, 38, 47, 146, 401, 324847115, 857428299])

@@ -38,7 +38,7 @@ class Claim(DurableActor[int], name="simulated approvals.Claim"):
             await asyncio.gather(*(ask(name, seconds) for name, seconds in timeouts.items()))
 
 
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), *range(1, 12)])
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.thorough), *range(1, 12)])
 @simulated
 async def test_the_first_answer_wins_under_faults(seed: int) -> None:
     rng = random.Random(seed)

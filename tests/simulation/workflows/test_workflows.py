@@ -39,14 +39,14 @@ def test_a_few_workflows_go_on_where_they_were() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", [0, 1, 2, 101, 112, 136, 202, 207, 228])
 def test_workflows_go_on_where_they_were(seed: int) -> None:
     assert not violations(seed, FAULTS if seed == 0 else None, extra=0)
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", [3, 12])
 def test_cancelled_workflows_compensate_and_end(seed: int) -> None:
     assert not violations(seed, count=1)
@@ -131,7 +131,7 @@ def test_an_unguarded_rollback_is_caught(monkeypatch: Patch) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.smoke), 1, 2])
+@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.thorough), 1, 2])
 def test_workflows_that_compete_for_a_semaphore_end(seed: int) -> None:
     assert not violations(seed, ("move", "kill"), count=0, extra=0, rivals=8)
 

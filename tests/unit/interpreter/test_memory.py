@@ -47,7 +47,7 @@ def test_the_allocator_runs_no_constructor() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_while_collections_are_paused_only_an_explicit_one_frees_a_cycle() -> None:
     resume = pause_collections()
     try:

@@ -206,7 +206,7 @@ async def read_only_address(store: str) -> str:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.smoke), "redis"])
+@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.thorough), "redis"])
 async def test_a_reader_checks_a_store_that_a_node_keeps_writing(kind: str, tmp_path: Path) -> None:
     with contextlib.ExitStack() as servers:
         if kind == "postgresql":

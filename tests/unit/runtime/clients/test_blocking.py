@@ -259,7 +259,7 @@ async def test_queues_and_topics_that_are_exposed_and_allowed() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_64_workers_with_one_credential_are_admitted(node: Node) -> None:
     workers = [connect(node.address, cluster=node.cluster) for _ in range(64)]
     try:

@@ -178,7 +178,7 @@ async def test_cancelling_cancels_the_handler(client: Client) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_a_full_mailbox_holds_the_client_back_and_not_its_other_calls(client: Client) -> None:
     cart = client.ref(Cart, "ann")
     await tell(cart.wait, "gate")

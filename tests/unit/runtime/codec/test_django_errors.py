@@ -17,7 +17,7 @@ from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.codec.exceptions import error_from_wire, error_to_wire
 from ringcast.testing import cluster, simulated
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 
 
 class TakenError(ValidationError):  # type: ignore[misc]  # Django has no annotations.

@@ -313,7 +313,7 @@ def test_each_type_is_packed_without_pickle(name: str) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(1, 6))])
 async def test_every_type_takes_every_path(seed: int, tmp_path: pathlib.Path) -> None:
     rng, names = Random(seed), list(TYPES)

@@ -115,7 +115,7 @@ def test_modules_are_imported_for_a_peer_only_where_it_may_pickle(
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_a_class_of_an_importable_script_is_pickled_by_its_name(
     pickling: Codec, tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -208,7 +208,7 @@ async def test_lent_credit_is_repaid_however_a_message_ends(place: Place) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @in_virtual_time(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5)
 async def test_no_more_than_a_reserve_is_sent_during_a_hold_however_many_actors_are_behind(place: Place) -> None:
     begun, lent = await flooded(place, 300)
@@ -221,7 +221,7 @@ async def test_no_more_than_a_reserve_is_sent_during_a_hold_however_many_actors_
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @in_virtual_time(REMOTE, link_in_flight_bytes=LIMIT, ask_timeout=5)
 async def test_a_sender_that_outruns_the_hold_keeps_to_the_reserve_once_it_arrives(place: Place) -> None:
     slows, link = [place.node.ref(Slow, n) for n in range(300)], link_of(place.node, place.owner)

@@ -127,7 +127,7 @@ async def test_credit_is_refilled_for_ever(there: Place) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_credit_comes_back_for_every_way_that_a_message_can_end(there: Place) -> None:
     """Cancellations, timeouts, errors, read-only turns and deactivations must not leak credit."""
     small: Any = there.node.ref(Small, "s")

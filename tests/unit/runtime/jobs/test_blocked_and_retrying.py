@@ -84,7 +84,7 @@ def second_entries(c: Cluster) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_blocked_jobs_free_their_slots_and_queue_again_with_code_that_fits() -> None:
     async with cluster(2) as c:

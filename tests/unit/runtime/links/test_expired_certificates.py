@@ -44,7 +44,7 @@ async def test_a_node_whose_certificate_has_ended_stands_back_until_it_is_renewe
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_members_spawn_without_a_node_whose_certificate_has_ended(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

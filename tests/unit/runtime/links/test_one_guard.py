@@ -53,7 +53,7 @@ from ringcast.stores import MemoryStore
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import WAIT_LIMIT, eventually, gates, new_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.smoke]
+pytestmark = [pytest.mark.slow, pytest.mark.thorough]
 
 DATA = "the data"
 

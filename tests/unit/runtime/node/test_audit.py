@@ -134,7 +134,7 @@ ACTIONS = {
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_an_operators_action_is_audited_before_it_acts(log: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     kept = logging.handlers.BufferingHandler(1000)
     monkeypatch.setattr(logging.getLogger("ringcast.audit"), "handlers", [kept])

@@ -108,7 +108,7 @@ async def test_a_service_leaves_none_of_its_first_actors_to_a_notebook_that_was_
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("way", ["lifespan", "hosts", "serve_forever"])
 async def test_real_scripts_and_executors_leave_a_service_its_actors(way: str, tmp_path: Path) -> None:
     options: dict[str, Any] = {"cluster": uuid.uuid4().hex, "store": f"sqlite:///{tmp_path}/store.db"}

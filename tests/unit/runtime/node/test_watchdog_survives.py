@@ -91,7 +91,7 @@ asyncio.run(main())
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_garbage_collections_during_a_look_do_not_crash_the_process() -> None:
     done = subprocess.run([sys.executable, "-c", LOOKS_AT_A_BUSY_LOOP], capture_output=True, text=True, timeout=300)
     assert (done.returncode, done.stdout) == (0, "100 {'<module>'} True\n"), done.stderr

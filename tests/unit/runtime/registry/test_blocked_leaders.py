@@ -105,7 +105,7 @@ async def test_a_blocked_replica_is_named_and_a_retry_starts_nothing_twice(posit
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_a_spawn_timeout_names_the_starting_node() -> None:
     async with cluster(5, config=NodeConfig(ask_timeout=3.0)) as c:

@@ -98,7 +98,7 @@ async def test_a_clients_messages_keep_their_order_through_any_gateway(size: int
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @testing.simulated
 async def test_a_former_node_that_is_frozen_holds_up_no_call_for_long() -> None:
     async with testing.cluster(4, data_dir="/data") as cluster:
@@ -173,7 +173,7 @@ async def test_a_clients_ref_follows_an_actor_whose_node_is_gone(fault: str) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("ending", ["lost", "stopped"])
 @testing.simulated(tls=True)
 async def test_a_client_learns_that_an_actor_has_not_outlived_its_node(ending: str) -> None:
@@ -201,7 +201,7 @@ async def test_a_client_learns_that_an_actor_has_not_outlived_its_node(ending: s
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("size", [0, 2_000_000])
 @testing.simulated(tls=True)
 async def test_a_clients_tell_that_is_lost_while_it_is_passed_on_is_a_dead_letter(size: int) -> None:

@@ -92,7 +92,7 @@ async def fails_alone(things: list[Callable[[], object]], joins: NodeConfig | No
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_a_message_refused_by_the_new_owner_fails_alone() -> None:
     things: list[Callable[[], object]] = [
         lambda: Price(5),

@@ -69,7 +69,7 @@ async def run_hourly_pass(node: Node) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.smoke), "redis"])
+@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.thorough), "redis"])
 async def test_archived_runs_are_kept_and_removed_with_few_statements(
     kind: str, statements: list[object], request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -143,7 +143,7 @@ async def test_an_idle_node_sends_no_statement_for_each_row(
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_scans_of_many_classes_read_the_table_of_postgresql_once(
     statements: list[object], request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

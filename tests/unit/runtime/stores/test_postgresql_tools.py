@@ -182,7 +182,7 @@ class Account(DurableActor[int], name="tools.Account"):
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_a_node_that_can_save_no_more_is_not_ready_and_ends_after_a_rollback(
     postgresql: Server, admin: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

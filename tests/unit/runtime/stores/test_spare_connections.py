@@ -280,7 +280,7 @@ LIMITS = {
 @pytest.mark.parametrize(
     ("limit", "parameters", "is_held_back"),
     [
-        pytest.param("role", "", True, marks=pytest.mark.smoke),
+        pytest.param("role", "", True, marks=pytest.mark.thorough),
         ("database", "", True),
         ("role", "?max_connections=5", False),
         ("hidden", "", False),

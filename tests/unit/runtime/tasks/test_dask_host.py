@@ -17,7 +17,7 @@ from tests.unit.runtime.places import eventually, new_cluster
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_processes_restart_and_failed_starts_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -200,7 +200,7 @@ def test_installed_packages_stay_and_the_submitter_hears_of_them(
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_an_async_task_gets_the_modules_that_its_node_lacks(pool: Executor, far: Machine, project: Project) -> None:
     for number in (1, 2):
         waiting = project.load(waiting=f"async def number(): return {number}")

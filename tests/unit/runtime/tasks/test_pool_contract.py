@@ -188,7 +188,7 @@ def test_a_worker_is_killed_before_its_node_when_memory_runs_out(pool: Executor)
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_a_start_removes_the_folders_of_killed_nodes_only(tmp_path: Path) -> None:
     parent = MEMORY_FOLDER if MEMORY_FOLDER and os.path.isdir(MEMORY_FOLDER) else str(tmp_path)
     (abandoned, lock), (held, other_lock) = folders.make_folder(parent), folders.make_folder(parent)

@@ -66,6 +66,6 @@ def test_the_environment_stays_on_its_machine(pool: Executor, text: str, monkeyp
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_a_returned_environment_is_the_workers(pool: Executor) -> None:
     assert pool.submit(lambda: [os.environ]).result()[0]["DATABASE"] == "of the node"

@@ -334,7 +334,7 @@ async def test_the_loop_runs_functions_in_the_executor_which_outlives_a_lost_wor
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_workers_share_the_hash_seed_of_their_generation(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     near, workers = node.tasks(on=Local()), node._parts.tasks._started()._pool
     kept = await node.put("text")

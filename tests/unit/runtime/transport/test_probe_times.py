@@ -54,7 +54,7 @@ def idle_node(size: int, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 def test_an_idle_loop_wakes_no_more_often_in_a_larger_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     few_wake_ups, few_probes = idle_node(2, monkeypatch)
     many_wake_ups, many_probes = idle_node(8, monkeypatch)

@@ -134,7 +134,7 @@ async def test_work_that_begins_meanwhile_finishes_too_but_reads_do_not_hold_an_
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_an_actor_stays_through_further_views_and_keeps_its_watches() -> None:
     async with cluster(4, hosts=HERE, data_dir="/data") as c:

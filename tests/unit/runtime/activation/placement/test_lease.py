@@ -204,7 +204,7 @@ async def test_a_call_cycle_is_refused(here: Place) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_a_large_answer_that_has_begun_to_leave_ends_the_connection(there: Place) -> None:
     guest = there.node.ref(Guest, "g")
     assert await guest.note(0) == 1

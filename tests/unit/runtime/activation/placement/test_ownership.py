@@ -175,7 +175,7 @@ async def test_epochs_grow_with_every_activation_of_a_key() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_joins_and_leaves_under_load_fail_no_call_and_lose_none() -> None:
     """Each key is asked all the while, one call at a time, while nodes come and go."""
     async with two() as (one, other):

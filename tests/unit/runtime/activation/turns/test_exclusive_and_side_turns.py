@@ -190,7 +190,7 @@ async def test_an_actor_that_stops_itself_finishes_its_turn(place: Place) -> Non
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_a_busy_actor_leaves_the_loop_to_others(here: Place) -> None:
     desk, other = here.node.ref(Desk, "d"), here.node.ref(Desk, "o")
     flood = [submit(desk.set, n) for n in range(20_000)]

@@ -256,7 +256,7 @@ async def test_a_client_needs_an_exposed_index_and_the_hooks_consent() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_a_blocking_client_and_a_restored_backup(tmp_path: Path) -> None:
     store, restored = (f"sqlite:///{tmp_path}/{name}.db" for name in ("state", "restored"))
     async with Node(discovery=[], hosts=[__name__], store=store) as node:

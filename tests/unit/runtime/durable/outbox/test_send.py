@@ -377,7 +377,7 @@ async def test_spawned_actors_send_and_receive_up_to_their_end() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @testing.simulated
 async def test_a_queue_and_a_kept_topic_get_each_item_once() -> None:
     async def drain(node: Node) -> tuple[list[int], list[int]]:

@@ -65,7 +65,7 @@ async def test_a_reminder_whose_message_is_gone_leaves_the_actor_alone() -> None
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @testing.simulated
 async def test_reminders_continue_when_the_lease_is_back() -> None:
     async with testing.cluster(2) as nodes:

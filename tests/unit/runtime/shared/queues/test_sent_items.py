@@ -40,7 +40,7 @@ async def arrived(node: Node) -> tuple[list[int], list[int]]:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_sent_items_arrive_once_and_in_order_through_faults() -> None:
     async def order(node: Node, numbers: range) -> None:

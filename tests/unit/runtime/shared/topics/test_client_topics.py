@@ -60,7 +60,7 @@ def client_of(node: Node, name: str = "web", allow: list[str] | None = None) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_clients_use_what_is_exposed_and_allowed(nodes: tuple[Node, Node]) -> None:
     gateway, other = nodes
     lines = other.topic("lines", Line | Fraction, expose=True)

@@ -74,7 +74,7 @@ def paid(node: Node) -> Topic[int]:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_an_actor_without_a_cursor_takes_its_position_along() -> None:
     async def start(node: Node) -> None:
@@ -189,7 +189,7 @@ async def test_the_iteration_of_a_kept_topic_ends_when_the_node_leaves() -> None
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_a_reader_goes_on_when_its_message_is_granted_again_while_it_finishes() -> None:
     async def read_twice(node: Node, name: str, delay: float) -> None:

@@ -61,7 +61,7 @@ def _database() -> Iterator[None]:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_a_database_that_is_away_for_half_a_minute_ends_no_permanent_actor() -> None:
     async with cluster(3) as c:

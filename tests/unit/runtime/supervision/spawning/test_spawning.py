@@ -226,7 +226,7 @@ async def test_a_spawned_actors_context(place: Place) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 async def test_placement() -> None:
     cluster = new_cluster()
     config = NodeConfig(drain_timeout=0.5)

@@ -101,7 +101,7 @@ async def test_watcher_and_watched_are_lost_at_once_and_the_watched_has_ended(on
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("on", [1, 2], ids=["apart", "together"])
 @simulated
 async def test_a_keyed_actor_and_its_watcher_are_lost_at_once(on: int) -> None:
@@ -115,7 +115,7 @@ async def test_a_keyed_actor_and_its_watcher_are_lost_at_once(on: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @pytest.mark.parametrize("on", [1, 2], ids=["apart", "together"])
 @simulated
 async def test_a_watcher_that_watches_at_each_start_is_notified_once(on: int) -> None:
@@ -152,7 +152,7 @@ async def test_two_nodes_are_lost_one_after_the_other_while_watches_are_handed_o
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_a_delivered_watch_is_not_handed_over() -> None:
     async with cluster(5) as c:
@@ -166,7 +166,7 @@ async def test_a_delivered_watch_is_not_handed_over() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_a_watch_handed_over_twice_notifies_once() -> None:
     """The second handover arrives after the notice was delivered and all records of the watch are gone."""

@@ -83,7 +83,7 @@ async def test_application_code_hears_of_a_stop(cls: type[Actor], stop_after: fl
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_application_code_hears_of_a_stop_on_a_node_that_owned_the_actor_only_meanwhile() -> None:
     async with cluster(4) as c:
@@ -97,7 +97,7 @@ async def test_application_code_hears_of_a_stop_on_a_node_that_owned_the_actor_o
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
+@pytest.mark.thorough
 @simulated
 async def test_application_code_hears_that_an_actor_was_lost_with_its_own_node() -> None:
     async with cluster(4) as c:
