@@ -86,7 +86,7 @@ def take_lifeline() -> socket.socket:
 
 
 async def until_closed(lifeline: socket.socket) -> None:
-    """Wait until the supervisor, which never writes, closes its end."""
+    """Wait until the supervisor, which has nothing more to write, closes its end."""
     lifeline.setblocking(False)
     with contextlib.suppress(OSError):
         await asyncio.get_running_loop().sock_recv(lifeline, 1)

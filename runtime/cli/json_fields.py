@@ -92,7 +92,7 @@ FIELDS: Final = {
         "enough (1,000 messages seen), turns, rate, saturated, moves, nodes_needed, rate_is_far, nodes[share, "
         "busy, share_after, busy_after, busy_after_high], remote, remote_after, tasks, caveats."
     ),
-    ("deploy",): "release, error, workers[node, address, host, answers, release].",
+    ("deploy",): "release, error, data_files, left_out, workers[node, address, host, answers, release].",
     ("drain", "dissolve"): "node, address, and for drain, gone.",
     ("secret show", "secret rotate"): (
         "file; then keys[id, made, signs], or step, signs, accepts, next, or refused, waiting_for."

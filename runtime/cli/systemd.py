@@ -12,6 +12,7 @@ from ringcast.system.sockets import local_datagrams
 
 from ...discovery.threads import TickThread
 from ..node.node import Node
+from .lifeline import Lifeline
 
 STATUS_INTERVAL = 1.0
 """Seconds between checks whether the status line has changed."""
@@ -20,7 +21,12 @@ SEND_TIMEOUT = 1.0
 
 
 class Systemd:
-    """The notification socket of the service manager. Without one, every method does nothing."""
+    """The notification socket of the service manager. Without one, every method does nothing.
+
+    Attributes:
+        is_present: Whether there is such a socket.
+        timeout: The seconds after which the watchdog restarts a silent service, or 0.
+    """
 
     def __init__(self, environment: MutableMapping[str, str]) -> None:
         """Take systemd's variables out of `environment`, so that child processes do not speak for the service."""
@@ -28,7 +34,8 @@ class Systemd:
         self._address = "\0" + address[1:] if address.startswith("@") else address
         microseconds = environment.pop("WATCHDOG_USEC", "")
         is_watched = environment.pop("WATCHDOG_PID", "") in ("", str(os.getpid()))
-        self._timeout = int(microseconds) / 1e6 if address and is_watched and microseconds.isdecimal() else 0.0
+        self.is_present = bool(address)
+        self.timeout = int(microseconds) / 1e6 if address and is_watched and microseconds.isdecimal() else 0.0
         self._has_warned = False
 
     def notify(self, *lines: str) -> None:
@@ -54,8 +61,8 @@ class Systemd:
             run_if_alive(lambda: self.notify("WATCHDOG=1"))
             return True
 
-        thread = TickThread("ringcast systemd", self._timeout / PINGS_PER_TIMEOUT, tick)
-        if self._timeout:
+        thread = TickThread("ringcast systemd", self.timeout / PINGS_PER_TIMEOUT, tick)
+        if self.timeout:
             thread.start()
         try:
             yield
@@ -67,7 +74,7 @@ class Systemd:
 
         Pings come from the membership thread. A blocked handler does not stop them until the node gives itself up.
         """
-        if not self._address:
+        if not self.is_present:
             return
         reported = _status(node)
         self.notify("READY=1", reported)
@@ -77,6 +84,20 @@ class Systemd:
                 if (status := _status(node)) != reported:
                     reported = status
                     self.notify(status)
+
+
+class RelayedSystemd(Systemd):
+    """The service manager of a worker. It listens only to its main process, so the supervisor relays."""
+
+    def __init__(self, lifeline: Lifeline) -> None:
+        self.is_present = "watchdog" in lifeline.greeting
+        self.timeout = lifeline.greeting.get("watchdog", 0.0)
+        self._lifeline = lifeline
+
+    def notify(self, *lines: str) -> None:
+        """Pass one notification to the supervisor. Thread-safe."""
+        if self.is_present:
+            self._lifeline.send(systemd=lines)
 
 
 def _status(node: Node) -> str:

@@ -21,6 +21,11 @@ class DeployedCode(Protocol):
         """What the node waits for while it may not host."""
         ...
 
+    @property
+    def withheld(self) -> frozenset[str]:
+        """The classes that the node leaves to other members for now. `update_hosts` reports a change."""
+        ...
+
     def may_host(self, incarnation: int) -> bool:
         """Return whether an incarnation of the node may announce its classes. `update_hosts` reports a change."""
         ...

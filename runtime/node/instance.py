@@ -610,7 +610,8 @@ class NodeInstance:
     # ---- hosted classes ----------------------------------------------------------------------
 
     def _hosted(self) -> frozenset[str]:
-        return hosted_with(self.options)
+        names = hosted_with(self.options)
+        return names if self.options.code is None else names - self.options.code.withheld
 
     def _may_host(self) -> bool:
         return self.options.code is None or self.options.code.may_host(self.membership.me.incarnation)

@@ -1,66 +1,137 @@
-"""Makes a release from the modules on this machine. If they can be imported, it has those that a task would send."""
+"""Makes a release from the code on this machine.
+
+It has the application's modules that the named ones import, as a task would send them. Of each package among those it
+has all files, because code also finds modules and data by their names; `package_files` has the exceptions.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
-import pkgutil
+import stat
 import sys
 from collections.abc import Sequence
+from pathlib import Path
+from typing import NamedTuple
 
 import click
 
 from ringcast.errors import ConfigError
 
+from ...reports.wording import listed
 from ...workers.application import sources
+from ...workers.application.importer import LOCAL
 from ..up import import_modules
-from .archive import ModuleSource, ReleaseArchive, is_module_name
+from .archive import SIZE_MAX, DataFile, ModuleSource, ReleaseArchive, is_data_path, is_module_name
+from .package_files import files_in
 
 
-def collect(names: Sequence[str]) -> ReleaseArchive:
-    """Return the release of some modules. Raise `ConfigError` if one of them cannot be sent."""
-    is_imported = True
+class CollectedRelease(NamedTuple):
+    """An archive, and why each other file of its packages is not in it, by path."""
+
+    archive: ReleaseArchive
+    left_out: dict[str, str]
+
+
+def collect(names: Sequence[str]) -> CollectedRelease:
+    """Return the release of some modules. Raise `ConfigError` if it cannot be sent."""
     for name in names:
         if not is_module_name(name) or name.endswith(".py"):
             raise ConfigError(f"{name!r} is not the name of a module: give one such as shop or shop.carts")
         # An import also finds the modules that no statement names. It may fail here for lack of a library that only
         # the workers have, so they are the ones to judge.
-        try:
-            with contextlib.redirect_stdout(sys.stderr):
-                import_modules([name])
-        except click.ClickException, SystemExit:
-            is_imported = False
+        with contextlib.suppress(click.ClickException, SystemExit), contextlib.redirect_stdout(sys.stderr):
+            import_modules([name])
 
-    sources.wanted.update(names)
-    found = sources.Sources()
-    found.refresh()
-    if not is_imported:
-        _add_whole_packages(found)
-    modules = {name: ModuleSource(is_package, source) for name, (_, _, is_package, source) in found.modules.items()}
+    collector = _Collector(names)
     for name in names:
-        if name not in modules:
+        if name not in collector.found.modules:
             raise ConfigError(
                 f"there is no module {name!r} to send. It must be a .py file or a package with an __init__.py, in the "
                 "current directory or on Python's path, and be neither installed nor marked `# ringcast: local`"
             )
-    local = {name: ModuleSource(is_package, None) for name, is_package in found.local_modules().items()}
-    return ReleaseArchive(tuple(names), modules | local)
+    try:
+        collector.add_packages()
+        return collector.release()
+    except OSError as error:
+        raise ConfigError(f"the release cannot be read: {error}. Make that readable, or have git ignore it") from None
 
 
-def _add_whole_packages(found: sources.Sources) -> None:
-    """Add all modules of the application's packages.
+class _Collector:
+    """The parts of one release. Its paths are relative to the import path, and have forward slashes."""
 
-    The rest of a failed import might have looked for them, as for plug-ins. The workers would find none, and succeed.
-    """
-    while True:
-        submodules = {
-            module.name
-            for name, (_, path, is_package, _) in found.modules.items()
-            if is_package
-            for module in pkgutil.iter_modules([os.path.dirname(os.fsdecode(path))], f"{name}.")
-            if is_module_name(module.name)
-        }
-        if submodules <= sources.wanted:
-            return
-        sources.wanted.update(submodules)
-        found.refresh()
+    def __init__(self, names: Sequence[str]) -> None:
+        self._names = tuple(names)
+        self._files: dict[str, Path] = {}
+        self._left_out: dict[str, str] = {}
+        sources.wanted.update(names)
+        self.found = sources.Sources()
+        self.found.refresh()
+
+    def add_packages(self) -> None:
+        """Add the files of the packages, and what their further modules import, which may be further packages."""
+        added: set[Path] = set()
+        while new := self._packages() - added:
+            for package in sorted(new):
+                self._add_package(package)
+            added |= new
+            self._require_size()
+            sources.wanted.update(filter(None, map(_module_at, self._files)))
+            self.found.refresh()
+
+    def _packages(self) -> set[Path]:
+        """Return the folders of the top-level packages to which the modules belong."""
+        packages: set[Path] = set()
+        for name, (_, file, is_package, _) in self.found.modules.items():
+            if depth := name.count(".") + is_package:
+                folder = Path(os.fsdecode(file)).parents[depth - 1]
+                # A package may also be loaded from a ZIP file, or under another name than its folder's.
+                if folder.name == name.partition(".")[0] and folder.is_dir():
+                    packages.add(folder)
+        return packages
+
+    def _add_package(self, package: Path) -> None:
+        for path, why_left_out in files_in(package):
+            relative = path.relative_to(package.parent).as_posix()
+            if why_left_out:
+                self._left_out[relative] = why_left_out
+            elif is_data_path(relative):
+                self._files[relative] = path
+            else:
+                raise ConfigError(f"the name of {relative!r} cannot be sent: rename the file, or have git ignore it")
+
+    def _require_size(self) -> None:
+        """Refuse a release that is too large before its files are read."""
+        sizes = {relative: path.stat().st_size for relative, path in self._files.items()}
+        if (size := sum(sizes.values())) > SIZE_MAX:
+            largest = [f"{path} ({sizes[path]:,} bytes)" for path in sorted(sizes, key=sizes.__getitem__, reverse=True)]
+            raise ConfigError(
+                f"the release has {size:,} bytes, and may have {SIZE_MAX >> 20} MiB. Its largest files are "
+                f"{listed(largest, 5)}. Copy large data to the workers yourself, and move it out of its package or "
+                "have git ignore it"
+            )
+
+    def release(self) -> CollectedRelease:
+        """Read the data files, and return the release."""
+        sent = self.found.modules
+        modules = {name: ModuleSource(is_package, source) for name, (_, _, is_package, source) in sent.items()}
+        modules |= {name: ModuleSource(is_package, None) for name, is_package in self.found.local_modules().items()}
+        module_paths = {module.path(name) for name, module in modules.items()}
+        left_out = {path: why for path, why in self._left_out.items() if path not in module_paths}
+        data: dict[str, DataFile] = {}
+        for relative, path in self._files.items():
+            if relative in module_paths:
+                continue
+            content = path.read_bytes()
+            if LOCAL.search(content):  # as in an editor's copy of such a module
+                left_out[relative] = "marked as local"
+            else:
+                data[relative] = DataFile(bool(path.stat().st_mode & stat.S_IXUSR), content)
+        return CollectedRelease(ReleaseArchive(self._names, modules, data), left_out)
+
+
+def _module_at(path: str) -> str | None:
+    """Return the name of the module that a file would be, if any."""
+    stem = path.removesuffix(".py")
+    name = stem.removesuffix("/__init__").replace("/", ".")
+    return name if stem != path and "." not in stem and is_module_name(name) else None

@@ -2,9 +2,11 @@
 
     show                               the worker's name, release and state
     fetch, with digest                 the archive of the release that it runs, for another worker
+    actors                             a census of its standing actors
     claim                              nothing more than what all the following do
     put, with offset and data          a piece of an archive
     rehearse, with digest and check    install that archive, and try it; repeated until the answer is not pending
+    pause                              begin no further job while the claim lasts, and list those that are running
     switch, with release               restart with a release that was tried, or give the running one its new number
     finish                             end the claim
 
@@ -23,8 +25,10 @@ from ringcast.errors import ConfigError, NotAllowed, RingcastError
 from ringcast.security.audit import audit, audit_refusal
 
 from ....discovery.features import CODE
+from ....discovery.window import THIS_RELEASE
 from .archive import digest_of, require_size
 from .release import CodeRelease
+from .standing_actors import take_census
 
 if TYPE_CHECKING:
     from ringcast.security.identity import Identity
@@ -36,6 +40,8 @@ CLAIM = 5.0
 
 ANSWER_WITHIN = 0.5
 """Seconds that one request waits for a rehearsal."""
+
+JOBS_SHOWN = 10
 
 Answer = dict[str, Any]
 
@@ -52,6 +58,7 @@ class _Deployment:
     """By the name of their step."""
     imported: str = ""
     """The digest of the release that has passed a rehearsal."""
+    wants_pause: bool = False
 
     @property
     def has_lapsed(self) -> bool:
@@ -69,6 +76,16 @@ class DeployRequests:
         self._worker = worker
         self._deployment: _Deployment | None = None
 
+    @property
+    def is_claimed(self) -> bool:
+        """Whether a deployment is under way."""
+        return self._deployment is not None and not self._deployment.has_lapsed
+
+    @property
+    def wants_pause(self) -> bool:
+        """Whether that deployment waits for the worker's jobs."""
+        return self._deployment is not None and self.is_claimed and self._deployment.wants_pause
+
     async def answer(self, request: Answer, asker: str, who: Identity | None) -> Answer:
         """Carry out a request."""
         worker = self._worker
@@ -80,6 +97,8 @@ class DeployRequests:
             raise NotAllowed("a credential may not deploy; use the cluster's secret")
         if action == "show":
             return self._show()
+        if action == "actors":
+            return {"census": await take_census(worker.node._host)}
 
         deployment = self._claim(request["token"], request["by"])
         if deployment.token != request["token"]:
@@ -90,6 +109,10 @@ class DeployRequests:
                 deployment.upload[request["offset"] :] = request["data"]
             case "rehearse":
                 return await self._rehearse(deployment, request)
+            case "pause":
+                deployment.wants_pause = True
+                running = worker.jobs.pause()
+                return {"running": len(running), "jobs": running[:JOBS_SHOWN]}
             case "switch":
                 release = self._release_to_run(deployment, request["release"])
                 if not release.is_settled:
@@ -101,6 +124,7 @@ class DeployRequests:
                         by=deployment.by,
                         release=release.digest,
                     )
+                deployment.wants_pause = False
                 await worker.switch_to(release)
             case "finish":
                 self.end_deployment()
@@ -119,6 +143,7 @@ class DeployRequests:
             "is_stuck": worker.is_stuck,
             "is_restarting": worker.must_restart.is_set(),
             "has_store": node._options.has_store,
+            "ringcast": THIS_RELEASE,
             "failures": worker.note.failures,
             "claim": None if deployment is None or deployment.has_lapsed else deployment.claim,
         }
@@ -199,5 +224,5 @@ class DeployRequests:
         release = CodeRelease.parse(feature)
         if release is None or release.digest not in (deployment.imported, worker.release and worker.release.digest):
             raise ConfigError("it has not imported this release, and may have restarted since; repeat the command")
-        worker.note.failures.pop(release.digest, None)
+        worker.note.forgive(release.digest)
         return release

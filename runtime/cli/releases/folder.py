@@ -1,24 +1,22 @@
 """`CodeFolder`: the folder of ``up --code``. The workers of one machine may share it.
 
-    DIGEST/           a release's modules
+    DIGEST/           a release's modules and data files
     DIGEST.archive    the same as they were sent. A process that uses the release holds a shared lock on this file.
+    DIGEST.package    in its place, if there are data files. After a rollback, 0.12 would fail on such an archive.
     current           the latest release with which a worker has started
-    NAME.restart      what a worker that restarts passes to its next process
 
 A release counts only once it has its archive, which is written last, so a power cut leaves no part of one. Files that
-the application has written beside its modules are never removed.
+the application has written or changed beside its modules are never removed.
 """
 
 from __future__ import annotations
 
 import contextlib
-import json
 import os
 import re
 import shutil
 import sys
 from collections.abc import Generator
-from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from ringcast.errors import ConfigError
@@ -26,7 +24,7 @@ from ringcast.system import files
 from ringcast.system.locks import lock
 
 from ...workers.application.importer import LOCAL
-from .archive import ModuleSource, ReleaseArchive, digest_of
+from .archive import DataFile, ModuleSource, ReleaseArchive, digest_of
 from .release import DIGEST, CodeRelease
 
 _STAND_IN = """\
@@ -47,25 +45,6 @@ def _run_own_copy(relative):
 
 _run_own_copy(RELATIVE)
 """
-
-
-@dataclass(slots=True)
-class RestartNote:
-    """What a worker knows from its previous process.
-
-    Attributes:
-        worker: A name by which the command recognises the worker, whose id may change.
-        target: The `CodeRelease.feature` of the release to start with. If empty, that is the current one.
-        port: The port on which it has listened, or 0.
-        peers: The addresses of the other members.
-        failures: Why releases do not run here, by their digests.
-    """
-
-    worker: str = field(default_factory=lambda: os.urandom(8).hex())
-    target: str = ""
-    port: int = 0
-    peers: list[str] = field(default_factory=list[str])
-    failures: dict[str, str] = field(default_factory=dict[str, str])
 
 
 class CodeFolder:
@@ -92,10 +71,9 @@ class CodeFolder:
         finally:
             os.close(descriptor)
 
-    # ---- releases ----
-
     def _archive_path(self, digest: str) -> Path:
-        return self._path / f"{digest}.archive"
+        with_data = self._path / f"{digest}.package"
+        return with_data if with_data.exists() else with_data.with_suffix(".archive")
 
     def packed(self, digest: str) -> bytes:
         """Return a release as it was sent."""
@@ -109,7 +87,8 @@ class CodeFolder:
             if not self._is_whole(digest):
                 self._archive_path(digest).unlink(missing_ok=True)
                 self._unpack(archive, self._path / digest)
-                self._write(self._archive_path(digest), packed)
+                suffix = "package" if archive.data_files else "archive"
+                self._write(self._path / f"{digest}.{suffix}", packed)
             self._hold(digest)
         return digest
 
@@ -120,12 +99,24 @@ class CodeFolder:
         root.mkdir(exist_ok=True)
         files.flush_folder(self._path)
         for name, module in archive.modules.items():
-            relative = _file_of(name, module)
+            relative = module.path(name)
             path = root / relative
             path.parent.mkdir(parents=True, exist_ok=True)
             _write_synced(path, self._content_of(module, relative))
+        for relative, file in archive.data_files.items():
+            self._unpack_data(file, root / relative)
         for folder in _folders_of(archive):
             files.flush_folder(root / folder)
+
+    def _unpack_data(self, file: DataFile, path: Path) -> None:
+        """Write a data file whole or not at all. So one that is there was changed by the application, and stays."""
+        if not path.exists():
+            path.parent.mkdir(parents=True, exist_ok=True)
+            unfinished = self._path / "writing"
+            _write_synced(unfinished, file.content)
+            if file.is_executable:
+                unfinished.chmod(0o700)
+            files.replace(unfinished, path)
 
     def _content_of(self, module: ModuleSource, relative: str) -> bytes:
         """Return a module's source, or a stand-in if the sender or this machine has marked its copy as local."""
@@ -175,19 +166,23 @@ class CodeFolder:
     def _remove_unused(self, kept: set[str]) -> None:
         for digest in self._held.keys() - kept:
             os.close(self._held.pop(digest))
-        kept = kept | {note.target.partition(" ")[0] for _, note in self._notes()}
-        for path in self._path.glob("*.archive"):
+        for path in [*self._path.glob("*.archive"), *self._path.glob("*.package")]:
             if re.fullmatch(DIGEST, path.stem) and path.stem not in kept and not _is_held(path):
                 self._remove(path.stem)
 
     def _remove(self, digest: str) -> None:
-        """Remove a release's modules, and the folders that this leaves empty."""
+        """Remove a release's files, and the folders that this leaves empty."""
         archive = ReleaseArchive.unpacked(self.packed(digest))
         files.remove(self._archive_path(digest))
         root = self._path / digest
         for name, module in archive.modules.items():
             with contextlib.suppress(OSError):
-                files.remove(root / _file_of(name, module))
+                files.remove(root / module.path(name))
+        for relative, file in archive.data_files.items():
+            path = root / relative
+            with contextlib.suppress(OSError):
+                if path.stat().st_size == len(file.content) and path.read_bytes() == file.content:
+                    files.remove(path)
         for folder in _folders_of(archive):
             shutil.rmtree(root / folder / "__pycache__", ignore_errors=True)
             with contextlib.suppress(OSError):
@@ -198,24 +193,6 @@ class CodeFolder:
         while self._held:
             os.close(self._held.popitem()[1])
 
-    # ---- restarts ----
-
-    def leave_note(self, note: RestartNote) -> None:
-        """Store a note for the next worker that starts."""
-        with self._alone():
-            self._write(self._path / f"{note.worker}.restart", json.dumps(asdict(note)).encode())
-
-    def take_note(self) -> RestartNote:
-        """Return a note and remove it, so that a release which kills its process is not started again."""
-        with self._alone():
-            for path, note in self._notes():
-                files.remove(path)
-                return note
-        return RestartNote()
-
-    def _notes(self) -> list[tuple[Path, RestartNote]]:
-        return [(path, RestartNote(**json.loads(path.read_bytes()))) for path in self._path.glob("*.restart")]
-
     def _write(self, path: Path, content: bytes) -> None:
         unfinished = self._path / "writing"
         _write_synced(unfinished, content)
@@ -223,13 +200,10 @@ class CodeFolder:
         files.flush_folder(self._path)
 
 
-def _file_of(name: str, module: ModuleSource) -> str:
-    return name.replace(".", "/") + ("/__init__.py" if module.is_package else ".py")
-
-
 def _folders_of(archive: ReleaseArchive) -> list[Path]:
     """Return the relative paths of a release's folders, each before its parent."""
-    folders = {folder for name, module in archive.modules.items() for folder in Path(_file_of(name, module)).parents}
+    paths = [*(module.path(name) for name, module in archive.modules.items()), *archive.data_files]
+    folders = {folder for path in paths for folder in Path(path).parents}
     return sorted(folders, reverse=True)
 
 

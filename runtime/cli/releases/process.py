@@ -1,7 +1,6 @@
-"""The process of ``ringcast up --code``: imports a release, runs its node, and starts again.
+"""One process of ``ringcast up --code``: imports a release, runs its node, and ends as any Python program does.
 
-A worker under ``--workers`` exits with `RESTART`, and its supervisor starts the next. Any other replaces its process,
-so that a service manager sees no exit.
+To restart, it exits with `RESTART`. Its supervisor then starts the next, and passes on its `RestartNote`.
 """
 
 from __future__ import annotations
@@ -9,54 +8,57 @@ from __future__ import annotations
 import atexit
 import json
 import os
-import socket
 import sys
-import threading
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringcast.errors import ConfigError
-from ringcast.system.restarts import replace_process
+from ringcast.system.exits import flush_files, limit_exit
 
 from ...stores.address import StoreKind, file_of, kind_of
 from ..environment import original_environment
+from ..lifeline import Lifeline
 from ..options import raised_as
-from ..systemd import Systemd
 from ..up import NamedSupervisor, Up, load_application, look_here_first, run_node
 from ..workers import RESTART
+from .archive import ReleaseArchive
 from .folder import CodeFolder
-from .rehearsal import carry_out, reason_of, rehearse
+from .rehearsal import carry_out, reason_of, rehearse, require_classes, require_compiling
 from .worker import CodeWorker
 
 if TYPE_CHECKING:
     from ...node.node import Node
 
-EXIT_TIMEOUT = 5.0
-"""Seconds for which the application's threads and exit functions may delay the end of a process."""
+IMPORT_THREADS_TIMEOUT = 5.0
+"""Seconds for which the application's threads may delay the end of a process whose node has not started."""
 
 
 class WorkerProcess:
     """Create this before the application is imported, which may change the directory and the environment."""
 
-    def __init__(self, settings: Up, folder: str, program: Sequence[str], lifeline: socket.socket | None) -> None:
+    def __init__(self, settings: Up, folder: str, program: Sequence[str], lifeline: Lifeline) -> None:
         """`program` has Python's arguments for ``ringcast up``, without its options."""
         self._settings = settings
         self._program = program
         self._lifeline = lifeline
         self._environment = dict(original_environment())
         self._directory = os.getcwd()
-        self._is_replaced_at_exit = False
         with raised_as(click.UsageError, ConfigError, OSError):
-            self._worker = CodeWorker(CodeFolder(folder), self._rehearse)
+            self._worker = CodeWorker(
+                CodeFolder(folder),
+                self._rehearse,
+                lifeline.greeting.get("predecessor"),
+                lambda note: lifeline.send(note=asdict(note)),
+            )
 
     def run(self) -> None:
         """Return when the node was stopped. Raise `SystemExit` to restart."""
         worker = self._worker
-        atexit.register(self._at_exit)  # The application's exit functions are registered later, and so run first.
+        atexit.register(flush_files)  # The application's exit functions are registered later, and so run first.
         try:
             node, supervisors = _load(self._settings, worker.folder, worker.release and worker.release.digest)
             with raised_as(click.UsageError, ConfigError):
@@ -64,37 +66,36 @@ class WorkerProcess:
             run_node(node, self._settings, self._lifeline, supervisors, worker)
         except (Exception, SystemExit) as error:  # whatever the release's code raises
             if worker.release is None or worker.has_started:
+                limit_exit(self._seconds_for_threads)
                 raise
             worker.fall_back(reason_of(error))
 
         if worker.must_restart.is_set():
-            with raised_as(click.ClickException, OSError):
-                worker.folder.leave_note(worker.note)
-            self._is_replaced_at_exit = self._lifeline is None
-            _unless_ended_soon(self._at_exit if self._is_replaced_at_exit else lambda: os._exit(RESTART))
+            limit_exit(self._seconds_for_threads)
             sys.exit(RESTART)
 
-    def _at_exit(self) -> None:
-        if self._is_replaced_at_exit:
-            replace_process([*self._program, *self._settings.arguments()], self._environment, self._directory)
+    @property
+    def _seconds_for_threads(self) -> float:
+        worker = self._worker
+        return worker.node._options.config.drain_timeout if worker.has_started else IMPORT_THREADS_TIMEOUT
 
     async def _rehearse(self, order: Mapping[str, Any], limit: float | None) -> str:
-        environment = dict(self._environment)
-        Systemd(environment)  # takes its variables out
         arguments = [*self._program, "--rehearse", *self._settings.arguments()]
-        return await rehearse(arguments, environment, self._directory, order, limit)
+        return await rehearse(arguments, self._environment, self._directory, order, limit)
 
 
 def run_rehearsal(settings: Up, folder: str) -> None:
     """Be the subprocess of `rehearse`."""
-    carry_out(json.load(sys.stdin), lambda digest: _load(settings, CodeFolder(folder), digest)[0])
-    _unless_ended_soon(lambda: os._exit(0))
+    carry_out(json.load(sys.stdin), lambda digest: _rehearsed_node(settings, CodeFolder(folder), digest))
+    limit_exit(IMPORT_THREADS_TIMEOUT)
 
 
-def _unless_ended_soon(end: Callable[[], None]) -> None:
-    timer = threading.Timer(EXIT_TIMEOUT, end)
-    timer.daemon = True
-    timer.start()
+def _rehearsed_node(settings: Up, folder: CodeFolder, digest: str) -> Node:
+    archive = ReleaseArchive.unpacked(folder.packed(digest))
+    require_compiling(archive)
+    node, _ = _load(settings, folder, digest)
+    require_classes(archive)
+    return node
 
 
 def _load(settings: Up, folder: CodeFolder, digest: str | None) -> tuple[Node, list[NamedSupervisor]]:

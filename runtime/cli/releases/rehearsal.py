@@ -17,6 +17,7 @@ import json
 import os
 import sys
 import tempfile
+import warnings
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
@@ -26,8 +27,12 @@ import click
 from ringcast.errors import ConfigError, RingcastError
 from ringcast.security.private import is_dry_run
 
+from ....actors.actor import imported_types
+from ...reports.wording import listed
+
 if TYPE_CHECKING:
     from ...node.node import Node
+    from .archive import ReleaseArchive
 
 OUTPUT_SHOWN = 1000
 """The most bytes that are reported of what a subprocess has printed before it died."""
@@ -101,6 +106,35 @@ def _try(order: Mapping[str, Any], load: Callable[[str], Node]) -> str:
             "start the workers with --cluster"
         )
     return check_store(node, **order["check"]) if "check" in order else ""
+
+
+def require_compiling(archive: ReleaseArchive) -> None:
+    """Raise `ConfigError` if this Python cannot compile a module. A job may be the first to import it."""
+    for name, module in archive.modules.items():
+        try:
+            with warnings.catch_warnings(action="ignore"):
+                compile(module.source or b"", name, "exec", dont_inherit=True)
+        except SyntaxError as error:
+            raise ConfigError(
+                f"the module {name} does not compile: {error.msg} (line {error.lineno}). "
+                "Fix it, or keep it from being sent with the line `# ringcast: local`"
+            ) from None
+
+
+def require_classes(archive: ReleaseArchive) -> None:
+    """Raise `ConfigError` if the imported release would host nothing, although it has further modules for ringcast."""
+    if any(imported_types(lambda cls: not cls.__module__.startswith("ringcast."))):
+        return
+    unimported = [
+        name
+        for name, module in archive.modules.items()
+        if name not in sys.modules and name.startswith(archive.entry_modules) and b"ringcast" in (module.source or b"")
+    ]
+    if unimported:
+        raise ConfigError(
+            f"importing {listed(archive.entry_modules, 5)} defines no actor and no job, so the workers would host "
+            f"nothing: name the modules that define them, which may be {listed(unimported, 5)}"
+        )
 
 
 def reason_of(error: BaseException) -> str:

@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -19,10 +21,11 @@ from ringcast.security.audit import operator
 
 from ...reports.errors import NoAnswerError, RefusedError
 from ...reports.shapes import MemberRow
-from ...reports.wording import counted
+from ...reports.wording import counted, listed
 from ..inquiry import Answer, Inquiry
-from .archive import digest_of
+from .archive import ReleaseArchive, digest_of
 from .release import CodeRelease
+from .standing_actors import ActorCensus, expected_after_restart, missing_classes
 
 PIECE = 60 << 10
 """The bytes of an archive in one control request."""
@@ -36,6 +39,12 @@ TRIES = 3
 
 CONTACT_TIMEOUT = 5.0
 """Seconds to wait for the first answer. An interrupted deployment may just be restarting the node that is asked."""
+
+QUIET = 3.0
+"""Seconds for which a missing actor is awaited while no actor is starting. Its pool or supervisor may be about to."""
+
+SAY_EVERY = 5.0
+"""The fewest seconds between two lines about the same wait."""
 
 
 class RolloutStopped(RingcastError):
@@ -73,6 +82,11 @@ class SeenWorker:
         """Whether it will stay as it is without a deployment."""
         return self.shown is not None and not self.is_leaving and (self.shown["is_ready"] or self.shown["is_stuck"])
 
+    @property
+    def is_of_release_before(self) -> bool:
+        """Whether it runs 0.12, which takes no data files, and cannot tell of its jobs and actors. Until 0.14."""
+        return self.shown is not None and "ringcast" not in self.shown
+
     def runs(self, digest: str) -> bool:
         """Return whether it serves with this code."""
         is_ready = self.shown is not None and self.shown["is_ready"] and not self.is_leaving
@@ -94,16 +108,28 @@ class Rollout:
     """
 
     def __init__(
-        self, inquiry: Inquiry, packed: bytes, *, allow: Sequence[str], wait: float, say: Callable[[str], None]
+        self,
+        inquiry: Inquiry,
+        archive: ReleaseArchive,
+        *,
+        allow: Sequence[str],
+        wait: float,
+        job_wait: float = math.inf,
+        say: Callable[[str], None],
     ) -> None:
-        """`wait` is the time for each import and each start. `say` shows a line of progress."""
-        self.digest = digest_of(packed)
+        """`wait` is the time for each import and each start, and `job_wait` for a worker's running jobs.
+
+        `say` shows a line of progress. Raise `ConfigError` if the archive is too large.
+        """
+        self._packed = archive.packed()
+        self.digest = digest_of(self._packed)
         self.workers: dict[str, SeenWorker] = {}
         self.has_switched = False
         self._inquiry = inquiry
-        self._packed = packed
+        self._data_files = sorted(archive.data_files)
         self._allow = list(allow)
         self._wait = wait
+        self._job_wait = job_wait
         self._say = say
         self._identity = {"token": os.urandom(16).hex(), "by": operator()}
         self._others: list[MemberRow] = []
@@ -114,6 +140,7 @@ class Rollout:
     async def run(self) -> None:
         """Make all workers run the release, or raise `RolloutStopped` or `NoAnswerError`."""
         workers = await self._steady_workers()
+        self._require_data_files_taken(workers)
         claimed: set[str] = set()
         renewing = asyncio.create_task(self._keep_claims(claimed))
         try:
@@ -224,6 +251,15 @@ class Rollout:
 
     # ---- before anything restarts ----
 
+    def _require_data_files_taken(self, workers: list[SeenWorker]) -> None:
+        """Raise `RolloutStopped` if the release has data files, and a worker runs 0.12. Until 0.14."""
+        older = [str(worker) for worker in workers if worker.is_of_release_before]
+        if older and self._data_files:
+            raise RolloutStopped(
+                f"the release has data files ({listed(self._data_files, 3)}), which ringcast 0.12 cannot take. "
+                f"Upgrade ringcast on {listed(older, 5)}, or move those files out of their package"
+            )
+
     async def _rehearse(self, workers: list[SeenWorker]) -> None:
         self._say(f"release {self.digest}: importing it on {counted(len(workers), 'worker')}")
         failures = await asyncio.gather(*map(self._import_on, workers))
@@ -261,17 +297,46 @@ class Rollout:
 
         for position, worker in enumerate(workers, 1):
             has_code = worker.release is not None and worker.release.digest == self.digest
-            self.has_switched = True
             if not has_code:
                 self._say(f"{worker}: finishing its work and restarting ({position} of {len(workers)})")
+                await self._wait_for_jobs(worker)
+            expected = await self._expected_actors(worker)
+            self.has_switched = True
             await self._ask(worker, "switch", release=release.feature)
             await self._wait_for(worker)
+            await self._wait_for_actors(worker, expected)
 
         for worker in workers:
             await self._ask(self.workers[worker.name], "switch", release=release._replace(is_settled=True).feature)
         for latecomer in await self._look():  # It takes a settled release by itself.
             if latecomer.shown is not None and not latecomer.runs(self.digest) and not latecomer.member["leaving"]:
-                await self._wait_for(latecomer)
+                await self._wait_for_latecomer(latecomer)
+
+    async def _wait_for_latecomer(self, worker: SeenWorker) -> None:
+        with contextlib.suppress(RolloutStopped):  # It may be restarting already.
+            await self._wait_for_jobs(worker)
+            await self._ask(worker, "finish")
+        await self._wait_for(worker)
+
+    async def _wait_for_jobs(self, worker: SeenWorker) -> None:
+        """Keep a worker from beginning jobs, and wait until its running ones have ended."""
+        end = monotonic() + self._job_wait
+        said = ""
+        said_at = -math.inf
+        while (answer := await self._ask(worker, "pause")).get("running"):
+            unnamed = answer["running"] - len(answer["jobs"])
+            names = ", ".join(answer["jobs"]) + (f" and {unnamed:,} more" if unnamed else "")
+            jobs = f"{counted(answer['running'], 'running job')}: {names}"
+            if monotonic() >= end:
+                self._say(f"{worker}: no longer waits for {jobs}. Unless they end during its drain, they start over")
+                return
+            if jobs != said and monotonic() > said_at + SAY_EVERY:
+                self._say(f"{worker}: waiting for {jobs}")
+                if not said:
+                    self._say("To stop waiting, press Ctrl-C, and repeat the command with --job-wait 0")
+                said = jobs
+                said_at = monotonic()
+            await asyncio.sleep(POLL)
 
     async def _wait_for(self, before: SeenWorker) -> None:
         """Wait until a worker serves with the release. The time for which it drains does not count."""
@@ -290,6 +355,45 @@ class Rollout:
                 )
             elif monotonic() > end:
                 raise RolloutStopped(f"{worker} has not come back within {self._wait:g} s; see its log")
+            await asyncio.sleep(POLL)
+
+    # ---- after a restart ----
+
+    async def _censuses(self) -> dict[str, ActorCensus]:
+        """Return the standing actors of each worker that answers, by its name."""
+        workers = [one for one in self.workers.values() if one.shown is not None and not one.is_of_release_before]
+        asked = (self._inquiry.request(one.member, "release", {"action": "actors"}) for one in workers)
+        answers = await asyncio.gather(*asked, return_exceptions=True)
+        pairs = zip(workers, answers, strict=True)
+        return {one.name: answer["census"] for one, answer in pairs if not isinstance(answer, BaseException)}
+
+    async def _expected_actors(self, worker: SeenWorker) -> Counter[str]:
+        censuses = await self._censuses()
+        own = censuses.get(worker.name)
+        return Counter() if own is None else expected_after_restart(own, censuses.values())
+
+    async def _wait_for_actors(self, worker: SeenWorker, expected: Counter[str]) -> None:
+        """Wait until the actors that ran on a worker before its restart have started again, on any worker."""
+        began = monotonic()
+        quiet_since = began
+        is_announced = False
+        while expected:
+            censuses = (await self._censuses()).values()
+            missing = missing_classes(expected, censuses)
+            unstarted = [actor for one in censuses for name, actor in one["unstarted"].items() if name in missing]
+            if unstarted or any(one["loading"] for one in censuses):  # A supervisor starts its children in order.
+                quiet_since = monotonic()
+            is_late = monotonic() > began + self._wait
+            if is_late and unstarted:
+                raise RolloutStopped(
+                    f"{listed(unstarted, 5)} ran before {worker} restarted, and has not started again within "
+                    f"{self._wait:g} s; see `ringcast logs`, or give a longer --wait"
+                )
+            if is_late or not missing or monotonic() > quiet_since + QUIET:
+                return
+            if unstarted and not is_announced:
+                is_announced = True
+                self._say(f"{worker}: waiting until {listed(unstarted, 5)} has started")
             await asyncio.sleep(POLL)
 
     def _name_other_hosts(self) -> None:

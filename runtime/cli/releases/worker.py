@@ -5,13 +5,15 @@ Each incarnation of a worker joins without hosting anything; see `Member.reborn`
 it, and restarts with it.
 
 A release becomes the folder's current one only once a node has started with it. If it fails before that, the worker
-starts again with the release before, or with none. So it can still be reached by the next deployment.
+starts again with the release before, or with none. It also gives up a release that keeps crashing; see `restart_note`.
+So it can always be reached by the next deployment.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -26,8 +28,10 @@ from ....discovery.transport.address import ListenOn, join_address, split_addres
 from ..inquiry import LimitedPeer, exchange
 from .archive import digest_of
 from .deploy_requests import DeployRequests
-from .folder import CodeFolder, RestartNote
+from .folder import CodeFolder
+from .job_pause import JobPause
 from .release import CodeRelease, release_to_take
+from .restart_note import RestartNote
 
 if TYPE_CHECKING:
     from ringcast.security.identity import Identity
@@ -36,6 +40,7 @@ if TYPE_CHECKING:
     from ....discovery.sources.source import Announcement
     from ...node.node import Node
     from ...node.options import Options
+    from ..lifeline import Predecessor
 
 Rehearse = Callable[[Mapping[str, Any], float | None], Awaitable[str]]
 """Takes an order and a time limit; see `rehearsal.rehearse`."""
@@ -94,32 +99,49 @@ class CodeWorker:
     Attributes:
         release: The release that this process has imported.
         note: What the previous process has passed on, which becomes the note for the next one.
+        jobs: Keeps the node from beginning jobs.
         must_restart: Set when the node is to leave, and the process to start again.
         has_started: Whether the node has hosted its classes, and started its supervisors.
         is_started_for_good: Whether the folder names the release too, so that the worker would start with it again.
     """
 
     node: Node
+    jobs: JobPause
 
-    def __init__(self, folder: CodeFolder, rehearse: Rehearse) -> None:
-        """Choose the release to start with."""
+    def __init__(
+        self,
+        folder: CodeFolder,
+        rehearse: Rehearse,
+        predecessor: Predecessor | None,
+        keep_note: Callable[[RestartNote], None],
+    ) -> None:
+        """Choose the release to start with. `keep_note` must keep a copy of the note beyond this process's end."""
         self.folder = folder
         self.rehearse = rehearse
-        self.note: RestartNote = folder.take_note()
+        self.note = RestartNote(os.urandom(8).hex())
         self.must_restart = asyncio.Event()
         self.has_started = False
         self.is_started_for_good = False
-        current = folder.current()
-        self._stored = current if current is not None and folder.hold(current.digest) else None
-        self.release = next(filter(self._can_start, (CodeRelease.parse(self.note.target), self._stored)), None)
-        self.note.target = ""
+        self._keep_note = keep_note
         self._requests = DeployRequests(self)
         self._hosting_incarnation: int | None = None
+        self._withheld: frozenset[str] = frozenset()
         self._trouble = ""
         self._retry_at = monotonic() + RETRY
         self._impostors: set[str] = set()
         """The limited members that have announced a release."""
         self._log = get_logger("ringcast")
+
+        if predecessor is not None:
+            self.note = RestartNote(**predecessor["note"])
+            if given_up := self.note.count_exit(predecessor["exit_code"], predecessor["seconds"]):
+                self._fail(*given_up)
+        current = folder.current()
+        self._stored = current if current is not None and folder.hold(current.digest) else None
+        self.release = next(filter(self._can_start, (CodeRelease.parse(self.note.target), self._stored)), None)
+        self.note.target = self.feature
+        self.note.is_orderly = False
+        keep_note(self.note)
 
     def _can_start(self, release: CodeRelease | None) -> bool:
         return release is not None and release.digest not in self.note.failures and self.folder.hold(release.digest)
@@ -136,6 +158,7 @@ class CodeWorker:
         listen = _from_port(ListenOn.parse(options.listen), self.note.port) or options.listen
         node._replace_instance(replace(options, code=self, listen=listen))
         self.node = node
+        self.jobs = JobPause(node)
 
     # ---- for the node: see `DeployedCode` ----
 
@@ -148,6 +171,11 @@ class CodeWorker:
     def waits_for(self) -> str:
         """Why the worker hosts nothing."""
         return f"the cluster's release: {self._trouble}" if self._trouble else "the cluster's release"
+
+    @property
+    def withheld(self) -> frozenset[str]:
+        """The classes that the worker leaves to the other members for now."""
+        return self._withheld
 
     def may_host(self, incarnation: int) -> bool:
         """Return whether this incarnation of the node has found its release to be current."""
@@ -173,23 +201,36 @@ class CodeWorker:
         if release > self.release:
             self.release = release
             self.node._membership.update(features={CODE: release.feature})
+            self._update_note()
         # The worker may have heard of this release from another one, and still be writing it. The caller waits too.
         await self._record_release()
 
-    def restart(self, release: CodeRelease | None) -> None:
+    def restart(self, release: CodeRelease) -> None:
         """Make the node leave, and the process start again with a release."""
-        node = self.node
-        self.note.target = "" if release is None else release.feature
-        self.note.port = split_address(node.address)[1]
-        self.note.peers = [member.address for member in node.members if member.id != node.id]
+        self._update_note()
+        self._restart_with(release.feature)
+
+    def _restart_with(self, target: str) -> None:
+        self.note.target = target
+        self.note.is_orderly = True
+        self._keep_note(self.note)
         self.must_restart.set()
+
+    def _update_note(self) -> None:
+        """Keep the note current, because the process may crash at any time."""
+        node = self.node
+        port = split_address(node.address)[1]
+        peers = [member.address for member in node.members if member.id != node.id]
+        note = replace(self.note, target=self.feature, port=port, peers=peers)
+        if note != self.note and not self.must_restart.is_set():
+            self.note = note
+            self._keep_note(note)
 
     def fall_back(self, why: str) -> None:
         """Make the next process start without this one's release, with which the node could not start."""
         assert self.release is not None
         self._fail(self.release.digest, why)
-        self.note.target = ""
-        self.must_restart.set()
+        self._restart_with("")
 
     def _fail(self, digest: str, why: str) -> None:
         if self.note.failures.get(digest) != why:
@@ -231,7 +272,9 @@ class CodeWorker:
         is_reported = False
         while instance.is_running and not self.must_restart.is_set():
             view = self.node._host.view
+            self._update_note()
             await self._decide()
+            self._follow_deployment()
             if instance.hosts_its_classes and not self.has_started:
                 await set_up()
                 self.has_started = True
@@ -242,6 +285,15 @@ class CodeWorker:
                 on_ready()
             if view is self.node._host.view:
                 await self._wait_for_event()
+
+    def _follow_deployment(self) -> None:
+        """Take jobs again if the deployment that has paused them is gone, and otherwise pass on what others can run."""
+        if not (self._requests.wants_pause or self.must_restart.is_set()):
+            self.jobs.resume()
+        withheld = self.jobs.classes_for_others()
+        if withheld != self._withheld:
+            self._withheld = withheld
+            self.node._instance.update_hosts()
 
     async def _wait_for_event(self) -> None:
         with contextlib.suppress(TimeoutError):
@@ -267,8 +319,12 @@ class CodeWorker:
                 continue
 
             self._host_in(None)
-            if wanted.digest in self.note.failures and monotonic() < self._retry_at:
+            # Another try would restart the worker, perhaps in the middle of the deployment that brings the fix.
+            if wanted.digest in self.note.failures and (monotonic() < self._retry_at or self._requests.is_claimed):
                 self._trouble = self.note.failures[wanted.digest]
+                return
+            if self.jobs.running():
+                self._trouble = "it takes that once its running jobs have ended"
                 return
             if not await self._take(wanted, holders.get(wanted, [])):
                 return

@@ -84,6 +84,7 @@ class JobLine:
 
     Attributes:
         limit: The most jobs that may run without an extra process.
+        is_paused: Whether the node begins no job, not even an async one; see `pause`.
         on_turns: Called when the number of running jobs may have changed.
         on_waiting: Called with each place that gets no turn at once.
         on_free: Called when a job has left or the pool has grown, and a process is free. On a node with devices, it
@@ -94,6 +95,7 @@ class JobLine:
 
     def __init__(self, processes: int, devices: NodeDevices) -> None:
         self.limit = processes
+        self.is_paused = False
         self.on_turns: Callable[[], None] = lambda: None
         self.on_waiting: Callable[[PlaceInLine], None] = lambda place: None
         self.on_free: Callable[[], None] = lambda: None
@@ -101,8 +103,11 @@ class JobLine:
         self.failures: dict[str, FailureStreak] = {}
         self._turns = JobTurns[PlaceInLine](processes)
         self._waiting: dict[Key, PlaceInLine] = {}
+        self._joined: dict[Key, PlaceInLine] = {}
+        """The places of the jobs that are on this node, whether they wait or have a turn."""
         self._kept: dict[Key, PlaceInLine] = {}
         """The turns of the jobs that are moving here."""
+        self._resumed = asyncio.Event()
         self._devices = devices
         self._device_line = DeviceLine(devices)
         devices.listeners.append(self._on_devices_reviewed)
@@ -115,7 +120,7 @@ class JobLine:
     @property
     def free(self) -> int:
         """How many more jobs could start without an extra process. One that is held back does not count."""
-        return self._turns.free
+        return 0 if self.is_paused else self._turns.free
 
     def allow(self, processes: int) -> None:
         """Use only so many processes of the `limit`. Jobs that have a turn keep it."""
@@ -124,6 +129,29 @@ class JobLine:
         if has_grown:
             self._give_turns()
             self._report_free()
+
+    def pause(self) -> None:
+        """Give no further turns. The jobs that wait are offered to other nodes, as when all processes are busy."""
+        self.is_paused = True
+        self._resumed.clear()
+
+    def resume(self) -> None:
+        """Undo `pause`."""
+        if self.is_paused:
+            self.is_paused = False
+            self._resumed.set()
+            self._give_turns()
+            self._report_free()
+
+    async def wait_while_paused(self) -> None:
+        """Hold back an async job, which needs no turn."""
+        while self.is_paused:
+            await self._resumed.wait()
+
+    def has_turn(self, cell: Cell) -> bool:
+        """Return whether the job in a cell runs in a process, or will as soon as that is ready."""
+        place = self._joined.get((cell.actor_class.name, cell.key))
+        return place is not None and place.has_turn.is_set()
 
     @property
     def waiting(self) -> Mapping[str, Collection[PlaceInLine]]:
@@ -151,6 +179,7 @@ class JobLine:
         """Give the job in a cell its kept turn, or else a place at the back. It must `leave` again."""
         job = (cell.actor_class.name, cell.key)
         place = self._kept.pop(job, None) or self.add(function, job, device_of(cell.actor_class))
+        self._joined[job] = place
         if not place.has_turn.is_set():
             self._waiting[job] = place
             self.on_waiting(place)
@@ -168,6 +197,8 @@ class JobLine:
         if place.has_left:
             return
         place.has_left = True
+        if self._joined.get(place.job) is place:
+            del self._joined[place.job]
         if place.began is not None:
             seconds = monotonic() - place.began
             mean = self.mean_seconds.get(place.function, seconds)
@@ -220,12 +251,14 @@ class JobLine:
         if self._device_line.waiting:
             self._give_devices()
         now = monotonic()
-        while (place := self._turns.start_next(now)) is not None:
+        while not self.is_paused and (place := self._turns.start_next(now)) is not None:
             self._stop_waiting(place)
             place.has_turn.set()
         self.on_turns()
 
     def _give_devices(self) -> None:
+        if self.is_paused:
+            return
         for place in self._device_line.start_ready():
             self._stop_waiting(place)
             place.has_turn.set()

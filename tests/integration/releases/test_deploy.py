@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import signal
 import sys
 from collections import Counter
@@ -113,17 +114,19 @@ def test_a_backlog_loses_and_repeats_no_job(site: Site, store: dict[str, str]) -
     site.environment |= store
     site.python("for number in range(120): await node.enqueue(app.work, number)")
     site.edit(version="VERSION = 2")
-    with ThreadPoolExecutor() as pool:
-        deploying = pool.submit(site.ringcast, "deploy", "app")
+    with site.begin("deploy", "app") as deploying:
         # On a busy machine, the backlog would otherwise be done before the first restart.
-        until(lambda: sum(one.log.count("restarts with another release") for one in workers) > 2 or deploying.done())
+        assert deploying.stdout is not None
+        assert any("No findings" in line for line in deploying.stdout)
+        assert any("waiting for" in line for line in deploying.stdout)
         (site.folder / "go").touch()
-        assert "No findings" in deploying.result()
+        deploying.communicate()
+    assert deploying.returncode == 0
     until(lambda: len(site.lines("done")) >= 120)
     done = [line.split() for line in site.lines("done")]
     assert Counter(int(number) for number, _ in done) == Counter(range(120))
     assert {version for _, version in done} == {"1", "2"}
-    children = psutil.Process(workers[0].process.pid).children()
+    children = psutil.Process(workers[0].pid).children()
     assert not [child for child in children if child.status() == psutil.STATUS_ZOMBIE]
 
 
@@ -242,12 +245,12 @@ def test_new_and_returning_machines_host_only_the_current_release(site: Site) ->
     # These actors start by themselves wherever their class is hosted.
     site.python("for key in range(40): await node.ref(app.Model, key).stay()")
     kill_family(off.process)
-    asleep.process.send_signal(signal.SIGSTOP)
+    os.kill(asleep.pid, signal.SIGSTOP)
     site.edit(version="VERSION = 2")
     site.ringcast("deploy", "app")
 
     (site.folder / "started").unlink()
-    asleep.process.send_signal(signal.SIGCONT)
+    os.kill(asleep.pid, signal.SIGCONT)
     off.start()
     site.worker("new")
     until(lambda: site.python(ASK_ALL) == ["a 2", "asleep 2", "b 2", "new 2", "off 2"])
@@ -269,16 +272,23 @@ def test_a_machine_that_cannot_import_the_release_hosts_nothing(site: Site) -> N
     assert site.python(ASK_ALL) == ["a 1", "b 1"]
 
 
-@pytest.mark.parametrize("fault", ["raise OSError('the camera is busy')", "os._exit(3)"])
-def test_a_worker_that_does_not_come_back_stops_the_deployment(site: Site, fault: str) -> None:
+@pytest.mark.parametrize(
+    ("fault", "cause"),
+    [
+        ("raise OSError('the camera is busy')", "the camera is busy"),
+        ("os._exit(3)", "the last time with code 3"),
+        ("os.kill(os.getppid(), 9); os._exit(3)", None),  # its machine fails
+    ],
+)
+def test_a_worker_that_does_not_come_back_stops_the_deployment(site: Site, fault: str, cause: str | None) -> None:
     names = {site.worker(name).address: name for name in "abc"}
     site.ringcast("deploy", "app")
     first, second, third = (names[address] for address in sorted(names))
     site.edit(version=AT_REAL_START.format(fault).replace('"b"', repr(second)))
     said = site.ringcast("deploy", "app", "--wait", "12", code=1)
     assert said.count("runs the new release") == 1
-    if "camera" in fault:
-        assert "the camera is busy" in said
+    if cause:
+        assert cause in said
         assert said.count("runs the earlier release") == 2
         assert site.python(ASK_ALL) == sorted([f"{first} 2", f"{second} 1", f"{third} 1"])
     else:
@@ -354,7 +364,7 @@ def test_the_first_release_may_name_a_new_store_but_a_later_one_not(site: Site) 
 
 
 def test_a_thread_of_the_application_does_not_keep_a_worker_from_restarting(site: Site) -> None:
-    site.worker("a")
+    site.worker("a", "--config", "drain_timeout=2")
     thread = "if 'MACHINE' in os.environ: threading.Thread(target=time.sleep, args=[600]).start()"
     for version in (1, 2):
         site.edit(version=f"import os, threading, time\nVERSION = {version}\n{thread}")
@@ -376,8 +386,141 @@ def test_each_machine_keeps_its_local_modules(site: Site) -> None:
     assert not [path for path in (worker.home / "code").rglob("*.*") if b"password" in path.read_bytes()]
 
 
-@pytest.mark.skipif(sys.platform == "win32", reason="a worker on Windows has a supervisor, which is tested above")
 def test_a_secret_in_the_environment_survives_the_restart(site: Site) -> None:
     site.worker("a", RINGCAST_SECRET_FILE="", RINGCAST_SECRET=site.secret.read_text())
     site.ringcast("deploy", "app")
     assert site.python(ASK_ALL) == ["a 1"]
+
+
+RECORDER = """
+import ctypes, fcntl, os
+from ringcast import Actor
+from version import VERSION
+
+libc = ctypes.CDLL(None)
+libc.fopen.restype = ctypes.c_void_p
+of_python = open("of_python", "a")
+
+class Recorder(Actor, name="app.Recorder"):
+    async def record(self):
+        print(VERSION, file=of_python)
+        of_c = ctypes.c_void_p(libc.fopen(b"of_c", b"a"))  # It stays open, buffered and locked, as with HDF5.
+        libc.fputs(b"%d\\n" % VERSION, of_c)
+        return libc.flock(libc.fileno(of_c), fcntl.LOCK_EX | fcntl.LOCK_NB) == 0
+"""
+
+
+def test_a_restart_and_a_stop_write_out_and_unlock_all_files(site: Site) -> None:
+    worker = site.worker("a")
+    for version in (1, 2):
+        site.edit(app=RECORDER, version=f"VERSION = {version}")
+        site.ringcast("deploy", "app")
+        assert site.python("return await node.ref(app.Recorder, 0).record()")
+    worker.process.terminate()
+    assert worker.process.wait() == 0
+    assert site.lines("a/of_c") == site.lines("a/of_python") == ["1", "2"]
+
+
+CRASHING = """
+from ringcast import ChildSpec, Supervisor, props
+
+class Oven(Actor, name="app.Oven"):
+    async def on_start(self):
+        note("ovens", VERSION)
+        if VERSION == 1:
+            self.context.every(0.3, self.read)
+
+    async def read(self):
+        os._exit(139)
+
+class Lab(Supervisor, name="app.Lab"):
+    def children(self):
+        return [ChildSpec(props(Oven), name="oven")]
+"""
+
+
+def test_a_release_that_keeps_crashing_is_replaced_by_the_next(site: Site) -> None:
+    worker = site.worker("a", "--supervise", "app:Lab")
+    address = worker.address
+    site.edit(app=APP + CRASHING)
+    with site.begin("deploy", "app", "--wait", "20") as deploying:
+        deploying.communicate()  # It may or may not see the crashes.
+    until(lambda: "keeps ending soon after its start" in worker.log)
+    site.edit(version="VERSION = 2")
+    site.ringcast("deploy", "app")
+    assert (site.lines("ovens"), worker.address) == (["1", "1", "2"], address)
+
+
+def test_a_worker_that_is_killed_once_returns_with_its_release(site: Site) -> None:
+    worker = site.worker("a")
+    site.ringcast("deploy", "app")
+    os.kill(worker.pid, signal.SIGKILL)
+    until(lambda: len(worker.starts) == 3)
+    assert site.python(ASK_ALL) == ["a 1"]
+
+
+LONG_JOB = """
+from ringcast import Device, own_node
+
+@job(name="app.train", concurrency=None, placement={placement})
+def train(name):
+    note("began", name, MACHINE)
+    while name == "long" and not Path(os.environ["SITE"], "go").exists():
+        time.sleep(0.1)
+    node = own_node()
+    return node.call(node.ref(Model, name).version)
+"""
+
+
+@pytest.mark.parametrize("placement", ["Labels(pool='gpu')", "Device('camera')"])
+def test_a_long_job_runs_once_while_the_other_worker_takes_the_backlog(site: Site, placement: str) -> None:
+    options = ("--config", "drain_timeout=1", "--label", "pool=gpu", "--device")
+    workers = {name: site.worker(name, *options, f"camera:{name}=1", **store_of(site)) for name in "ab"}
+    site.environment |= store_of(site)
+    site.edit(app=APP + LONG_JOB.format(placement=placement))
+    site.ringcast("deploy", "app")
+    job_id = site.python("return (await node.enqueue(app.train, 'long')).id")
+    busy = until(lambda: site.lines("began"))[0].split()[1]
+
+    site.edit(version="VERSION = 2")
+    with site.begin("deploy", "app") as deploying:
+        try:
+            assert deploying.stdout is not None
+            waiting = next(line for line in deploying.stdout if "waiting for" in line)
+            assert f"app.train {job_id}" in waiting
+            site.python("for key in range(12): await (await node.enqueue(app.train, key)).result()")
+            assert len(workers[busy].starts) == 2
+        finally:
+            (site.folder / "go").touch()
+        deploying.communicate()
+    assert deploying.returncode == 0
+    assert [line for line in site.lines("began") if line.endswith(busy) or "long" in line] == [f"long {busy}"]
+    assert site.python(ASK_ALL) == ["a 2", "b 2"]
+
+
+PACKAGE_JOB = """
+import importlib, importlib.resources
+from ringcast import job
+{lazy}from model import embed
+
+@job(name="shop.load")
+def load():
+    separator = importlib.import_module("shop.readers." + "csv").SEPARATOR
+    return embed(importlib.resources.files("shop").joinpath("prompt.txt").read_text() + separator)
+"""
+
+
+def test_a_job_finds_all_parts_of_its_package_also_on_a_later_worker(site: Site) -> None:
+    first = site.worker("a", **store_of(site))
+    site.environment |= store_of(site)
+    jobs = PACKAGE_JOB.format(lazy="lazy " if sys.version_info >= (3, 15) else "")
+    site.edit(**{"shop/__init__": "", "shop/jobs": jobs, "shop/readers/csv": "SEPARATOR = ','"})
+    site.edit(app="from shop.jobs import load", model="embed = str.upper")
+    (site.laptop / "shop/prompt.txt").write_text("tea")
+    assert "name the modules that define them, which may be shop.jobs" in site.ringcast("deploy", "shop", code=1)
+    assert json.loads(site.ringcast("deploy", "shop.jobs", "--json"))["data_files"] == ["shop/prompt.txt"]
+
+    site.worker("b")
+    first.process.terminate()
+    first.process.wait()
+    assert site.python("return await (await node.enqueue(app.load)).result()") == "TEA,"

@@ -69,6 +69,11 @@ class WorkerMachine:
         return str(self.starts[-1]["address"])
 
     @property
+    def pid(self) -> int:
+        """That of the node, which is a child of `process`."""
+        return int(self.starts[-1]["pid"])
+
+    @property
     def log(self) -> str:
         return (self.home / "log").read_text()
 

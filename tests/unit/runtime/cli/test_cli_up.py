@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 
 from ringcast.runtime.cli import up as cli_up
 from ringcast.runtime.cli.commands import cli
+from ringcast.runtime.cli.lifeline import Lifeline
 from ringcast.runtime.cli.up import Up, import_modules, serve, up
-from ringcast.runtime.cli.workers import READY
 from ringcast.runtime.node.node import Node
 
 
@@ -164,8 +164,11 @@ class FakeNode:
         self.did.append("leave")
 
 
-def serving(node: FakeNode, lifeline: socket.socket | None = None) -> asyncio.Task[bool]:
-    return asyncio.create_task(serve(cast("Node", node), parsed(["--json"]), lifeline))
+def serving(node: FakeNode, connection: socket.socket | None = None) -> asyncio.Task[bool]:
+    lifeline = connection and Lifeline(connection)
+    task = asyncio.create_task(serve(cast("Node", node), parsed(["--json"]), lifeline))
+    task.add_done_callback(lambda _: lifeline and lifeline.close())
+    return task
 
 
 async def test_a_worker_says_that_it_is_ready_and_leaves_when_its_supervisor_is_gone(
@@ -175,9 +178,10 @@ async def test_a_worker_says_that_it_is_ready_and_leaves_when_its_supervisor_is_
     node.may_start.set()
     ours, its = socket.socketpair()
     with ours:
+        ours.sendall(b"{}\n")
         ours.setblocking(False)
         task = serving(node, its)
-        assert await asyncio.get_running_loop().sock_recv(ours, 1) == READY
+        assert json.loads(await asyncio.get_running_loop().sock_recv(ours, 100)) == {"is_ready": True}
         assert json.loads(capsys.readouterr().out)["event"] == "ready"
         assert node.did == ["start"]
     assert await task
@@ -187,8 +191,8 @@ async def test_a_worker_says_that_it_is_ready_and_leaves_when_its_supervisor_is_
 async def test_a_stop_request_aborts_the_start() -> None:
     node = FakeNode()
     ours, its = socket.socketpair()
-    task = serving(node, its)
     ours.close()
+    task = serving(node, its)
     assert await task
     assert node.did == ["start", "cancelled"]
 

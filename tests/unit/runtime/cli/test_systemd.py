@@ -1,7 +1,9 @@
 """The notifications of `ringcast up`, received on a stand-in for systemd's socket."""
 
 import asyncio
+import json
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -90,13 +92,14 @@ def test_a_missing_socket_is_logged_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("options", "nodes"), [([], 1), (["--workers=2"], 2)])
+@pytest.mark.parametrize(("options", "nodes"), [([], 1), (["--workers=2"], 2), (["--code=code"], 1)])
 def test_up_is_ready_once_all_nodes_have_joined(
     listener: Listener, options: list[str], nodes: int, tmp_path: Path
 ) -> None:
     command = [sys.executable, "-m", "ringcast", "up", "--alone", "--json", *options]
     output = tmp_path / "output"
-    with output.open("w") as file, subprocess.Popen(command, env=os.environ | listener.environment, stdout=file) as up:
+    environment = os.environ | listener.environment
+    with output.open("w") as file, subprocess.Popen(command, env=environment, cwd=tmp_path, stdout=file) as up:
         try:
             listener.until("READY=1")
             assert output.read_text().count('"ready"') == nodes
@@ -106,3 +109,26 @@ def test_up_is_ready_once_all_nodes_have_joined(
             assert up.wait(60) == 0
         finally:
             up.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["--code=code", "--workers=1"])
+def test_a_supervisor_relays_the_watchdog_of_its_worker(listener: Listener, option: str, tmp_path: Path) -> None:
+    command = [sys.executable, "-m", "ringcast", "up", "--alone", "--json", option]
+    with subprocess.Popen(command, env=os.environ | listener.environment, cwd=tmp_path, stdout=subprocess.PIPE) as up:
+        assert up.stdout is not None
+        try:
+            listener.until("READY=1")
+            worker = json.loads(up.stdout.readline())["pid"]
+            if option == "--code=code":
+                listener.until("STATUS=serving; members: 1, actors: 0")
+            for _ in range(15):
+                listener.until("WATCHDOG=1")
+            os.kill(worker, signal.SIGSTOP)
+            try:
+                assert any(listener.is_silent(2) for _ in range(30))
+            finally:
+                os.kill(worker, signal.SIGKILL)
+            listener.until("WATCHDOG=1")  # while its successor starts
+        finally:
+            up.terminate()

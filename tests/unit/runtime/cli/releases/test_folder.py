@@ -1,7 +1,8 @@
-"""How a release is collected, packed and kept on disk."""
+"""How a release is packed and kept on disk."""
 
 import contextlib
 import importlib
+import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,18 +10,15 @@ from pathlib import Path
 import pytest
 
 from ringcast import ConfigError
-from ringcast.runtime.cli.releases.archive import SIZE_MAX, ModuleSource, ReleaseArchive
-from ringcast.runtime.cli.releases.collecting import collect
-from ringcast.runtime.cli.releases.folder import CodeFolder, RestartNote
+from ringcast.runtime.cli.releases.archive import SIZE_MAX, DataFile, ModuleSource, ReleaseArchive
+from ringcast.runtime.cli.releases.folder import CodeFolder
 from ringcast.runtime.cli.releases.release import CodeRelease
-from ringcast.runtime.workers.application import sources
 
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CodeFolder]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    monkeypatch.setattr(sources, "wanted", set())
     with contextlib.closing(CodeFolder("code")) as folder:
         yield folder
     for name in [name for name in sys.modules if name.startswith("shelf")]:
@@ -36,39 +34,6 @@ def write(**files: str) -> None:
         Path(name).parent.mkdir(exist_ok=True)
         Path(f"{name}.py").write_text(text)
     importlib.invalidate_caches()
-
-
-@pytest.mark.usefixtures("folder")
-def test_a_release_has_what_its_modules_import_even_if_this_machine_lacks_a_library() -> None:
-    write(shelf="import missing_library, shelf_keys\ndef later(): import shelf_late", shelf_late="")
-    write(shelf_unused="")
-    write(shelf_keys="# ringcast: local\nKEY = 1")
-    modules = {name: module.source for name, module in collect(["shelf"]).modules.items() if name.startswith("shelf")}
-    assert modules == {"shelf": Path("shelf.py").read_bytes(), "shelf_late": b"", "shelf_keys": None}
-
-
-@pytest.mark.usefixtures("folder")
-@pytest.mark.parametrize(
-    ("name", "said"),
-    [("shelf.py", "not the name"), ("a/b", "not the name"), ("shelf", "no module"), ("click", "no mod")],
-)
-def test_what_cannot_be_sent_is_refused(name: str, said: str) -> None:
-    with pytest.raises(ConfigError, match=said):
-        collect([name])
-
-
-@pytest.mark.usefixtures("folder")
-@pytest.mark.parametrize("library", ["json", "missing_library"])
-def test_a_release_has_the_modules_that_an_import_looks_for(library: str) -> None:
-    search = f"""
-import importlib, pkgutil, {library}
-for found in pkgutil.walk_packages(__path__, "shelf."):
-    importlib.import_module(found.name)
-"""
-    write(**{"shelf/__init__": search, "shelf/jobs/__init__": "", "shelf/jobs/mail": "import shelf_smtp"})
-    write(shelf_smtp="", shelf_unused="")
-    names = {name for name in collect(["shelf"]).modules if name.startswith("shelf")}
-    assert names == {"shelf", "shelf.jobs", "shelf.jobs.mail", "shelf_smtp"}
 
 
 def test_the_size_is_limited() -> None:
@@ -109,16 +74,15 @@ def test_an_unpacking_that_was_cut_off_is_repeated(folder: CodeFolder) -> None:
 
 
 def test_only_unused_releases_are_removed_and_only_once_one_is_settled(folder: CodeFolder) -> None:
-    unused, running, awaited, new = (folder.install(packed(b"%d" % number)) for number in range(4))
+    unused, running, new = (folder.install(packed(b"%d" % number)) for number in range(3))
     Path("code/notes.archive").touch()
-    folder.leave_note(RestartNote(target=CodeRelease(1, awaited).feature))
     with contextlib.closing(CodeFolder("code")) as sibling:
         assert sibling.hold(running)
         folder.set_current(CodeRelease(2, new))
         assert Path("code", unused).exists()
         folder.set_current(CodeRelease(2, new, is_settled=True))
         sibling.set_current(CodeRelease(1, running, is_settled=True))
-    assert {path.stem for path in Path("code").glob("*.archive")} == {running, awaited, new, "notes"}
+    assert {path.stem for path in Path("code").glob("*.archive")} == {running, new, "notes"}
     assert not Path("code", unused).exists()
     assert folder.current() == CodeRelease(2, new, is_settled=True)
 
@@ -139,8 +103,29 @@ def test_files_that_the_application_has_written_outlast_their_release(folder: Co
     assert results.read_text() == "1,2"
 
 
-def test_a_note_is_taken_once(folder: CodeFolder) -> None:
-    note = RestartNote(port=7400, peers=["127.0.0.1:7401"], failures={"a": "why"})
-    folder.leave_note(note)
-    assert folder.take_note() == note
-    assert folder.take_note().worker != note.worker
+def with_data(files: dict[str, bytes]) -> bytes:
+    data = {path: DataFile(path.endswith(".sh"), content) for path, content in files.items()}
+    return ReleaseArchive(("shelf",), {"shelf": ModuleSource(True, b"")}, data).packed()
+
+
+@pytest.mark.parametrize(
+    "path", ["../out", "a/../../out", "{}/out", "/out", "a//b", "a/", "a/./b", "a/b\\c", "a/\0", "C:/a"]
+)
+def test_no_data_file_is_written_outside_the_folder(folder: CodeFolder, tmp_path: Path, path: str) -> None:
+    with pytest.raises(ConfigError, match="no module's name"):
+        folder.install(with_data({path.format(tmp_path): b""}))
+    assert sorted(path.name for path in tmp_path.rglob("*")) == ["code", "lock"]
+
+
+def test_data_files_go_with_their_release_unless_the_application_has_changed_them(folder: CodeFolder) -> None:
+    earlier = with_data({"shelf/texts/thé vert.txt": b"tea", "shelf/run.sh": b"", "shelf/results.csv": b"a,b\n"})
+    root = Path("code", folder.install(earlier), "shelf")
+    assert (root / "texts/thé vert.txt").read_bytes() == b"tea"
+    assert os.access(root / "run.sh", os.X_OK)
+    assert not list(Path("code").glob("*.archive")), "after a rollback, 0.12 would read it"
+    (root / "results.csv").write_text("a,b\n1,2\n")
+
+    folder.set_current(CodeRelease(2, folder.install(packed(b"")), is_settled=True))
+    assert list(root.rglob("*")) == [root / "results.csv"]
+    assert folder.packed(folder.install(earlier)) == earlier
+    assert (root / "results.csv").read_text() == "a,b\n1,2\n"

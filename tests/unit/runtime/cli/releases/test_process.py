@@ -4,32 +4,32 @@ import atexit
 import contextlib
 import json
 import os
+import socket
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner, Result
 
 from ringcast import ConfigError
+from ringcast.runtime.cli import up as up_command
 from ringcast.runtime.cli.commands import cli
-from ringcast.runtime.cli.releases import process
+from ringcast.runtime.cli.releases import process, rehearsal
 from ringcast.runtime.cli.releases.archive import ModuleSource, ReleaseArchive
 from ringcast.runtime.cli.releases.folder import CodeFolder
 from ringcast.runtime.cli.releases.rehearsal import rehearse
 from ringcast.runtime.cli.releases.release import CodeRelease
 from ringcast.runtime.cli.workers import RESTART
-from ringcast.system.restarts import CAN_REPLACE_PROCESS
 
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CodeFolder]:
-    """Keep the command from ending or replacing the test's process."""
+    """Keep the command from ending the test's process."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))  # without the default store of other tests
     monkeypatch.setattr(sys, "path", list(sys.path))
-    monkeypatch.setattr(process, "_unless_ended_soon", lambda end: None)
+    monkeypatch.setattr(process, "limit_exit", lambda seconds: None)
     monkeypatch.setattr(atexit, "register", lambda function: None)
     with contextlib.closing(CodeFolder("code")) as folder:
         monkeypatch.setattr(process, "CodeFolder", lambda path: folder)
@@ -74,6 +74,7 @@ OWN_NODE = "from ringcast import Node, NodeConfig\nnode = Node({})"
     [
         ("", [], "the cluster has no store"),
         ("1 / 0", [], "ZeroDivisionError"),
+        ("return", [], "the module shelf does not compile: 'return' outside function (line 1)"),
         ("raise SystemExit('no GPU')", [], "no GPU"),
         ("", ["--supervise", "shelf:Tree"], "no subclass of Supervisor"),
         (OWN_NODE.format("cluster='other'"), ["--node", "shelf:node"], "belongs to cluster 'other'"),
@@ -95,20 +96,37 @@ def test_a_rehearsal_does_what_a_start_would(folder: CodeFolder, source: str, op
     assert said in Path("result").read_text()
 
 
-@pytest.mark.skipif(not CAN_REPLACE_PROCESS, reason="the command would start a supervisor")
 def test_a_release_that_fails_at_the_start_is_left_out_of_the_next(
     folder: CodeFolder, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    at_exit: list[Callable[[], None]] = []
-    replaced: list[Any] = []
-    monkeypatch.setattr(atexit, "register", at_exit.append)
-    monkeypatch.setattr(process, "replace_process", lambda arguments, *_: replaced.extend(arguments))
     digest = install(folder, "1 / 0")
     folder.set_current(CodeRelease(1, digest))
-    assert up().exit_code == RESTART
-    assert "ZeroDivisionError" in folder.take_note().failures[digest]
-    at_exit[0]()
-    assert "--code=code" in replaced
+    supervisor, worker = socket.socketpair()
+    monkeypatch.setattr(up_command, "take_lifeline", lambda: worker)
+    with supervisor, supervisor.makefile() as messages:
+        supervisor.sendall(b"{}\n")
+        assert up("--lifeline").exit_code == RESTART
+        assert "ZeroDivisionError" in json.loads(messages.readlines()[-1])["note"]["failures"][digest]
+
+
+@pytest.mark.parametrize(
+    ("source", "said"),
+    [
+        (b"def later(:", "the module shelf.jobs does not compile"),
+        (b"\xff = 1", "the module shelf.jobs does not compile"),
+        (b"\0", "the module shelf.jobs does not compile"),
+        (b"from ringcast import job", "name the modules that define them, which may be shelf.jobs"),
+        (b"import missing_library, re; re.compile('\\d')", "report"),
+        ("\ufeffNAME = 'th\xe9'\r\n".encode(), "report"),
+    ],
+)
+def test_a_rehearsal_looks_at_the_modules_that_nothing_imports(
+    folder: CodeFolder, monkeypatch: pytest.MonkeyPatch, source: bytes, said: str
+) -> None:
+    monkeypatch.setattr(rehearsal, "imported_types", lambda where: [])  # without those of other tests
+    modules = {"shelf": ModuleSource(True, b""), "shelf.jobs": ModuleSource(False, source)}
+    up("--rehearse", order={"digest": folder.install(ReleaseArchive(("shelf",), modules).packed()), "result": "result"})
+    assert said in Path("result").read_text()
 
 
 WRITE = "import json, sys; open(json.load(sys.stdin)['result'], 'w').write(json.dumps({}))"
