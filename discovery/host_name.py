@@ -31,7 +31,7 @@ def host_feature(name: str) -> str:
 
 
 def host_of(member: Member | None) -> str:
-    """Return a member's host name. It is empty for None, and for a node of 0.11."""
+    """Return a member's host name. It is empty for None, and if the member announces none."""
     if member is None:
         return ""
     return clean_host(listed_value(member.features, HOST_NAME) or "")

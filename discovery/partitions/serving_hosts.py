@@ -61,7 +61,8 @@ def last_to_spare(view: View, hosts: Iterable[tuple[str, ...]], node_id: str) ->
 @once_per_view
 def _serving_in(view: View) -> dict[str, int]:
     """Return the serving members by id, each with the highest incarnation that it spares."""
-    # A member of 0.11 announces no release. It would compute other owners, even if it only routes calls. Until 0.13.
+    # A view from a data folder may list ended members without a release. Nodes of 0.12 then prefer nobody, and all
+    # nodes must compute the same owners. Until 0.14.
     if any(listed_value(member.features, RELEASE) is None for member in view.members):
         return {}
     declared = {member.id: listed_value(member.features, SERVES) for member in view.members}

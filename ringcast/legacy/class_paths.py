@@ -31,13 +31,10 @@ CURRENT_NAMES = {
 RELEASED_NAMES = {current.partition(":")[2]: released for released, current in CURRENT_NAMES.items()}
 """The released names, by the bare name that the class has today."""
 
-FORMER_MODULES = frozenset(
-    {"ringcast.runtime.failures", *(f"ringcast.runtime.tasks.{name}" for name in ("arrays", "functions", "packing"))}
-)
+FORMER_MODULES = frozenset({"ringcast.runtime.failures", "ringcast.runtime.tasks.packing"})
 """The modules by which pickles name functions that have moved. Each still exists, and only imports its functions.
 
-Nothing that is stored names those of `tasks`. They serve nodes of 0.11, but this release therefore sends the same
-names, so whoever deletes them must rename them on arrival for one more release. Until 0.13.
+Nothing that is stored names the one of `tasks`, which serves nodes of 0.12. Until 0.14.
 """
 
 

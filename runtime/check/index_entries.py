@@ -48,15 +48,12 @@ class EntryComparison:
         return found
 
 
-def closed_to_clients(actor: ActorType, *, is_upgrade: bool) -> list[CheckProblem]:
-    """Return a problem for each index of an exposed class that does not say whether clients may use it.
-
-    It is a finding if the release before has served the class, and so had opened those indexes. Otherwise it is a note.
-    """
+def closed_to_clients(actor: ActorType) -> list[CheckProblem]:
+    """Return a note for each index of an exposed class that does not say whether clients may use it."""
     cls: Any = actor.cls
     return [
         CheckProblem(
-            ProblemKind.INDEX if is_upgrade else ProblemKind.UNCHECKED,
+            ProblemKind.UNCHECKED,
             f"clients that use the index {one.name} get NotAllowed",
             "Give it expose=True if they may read whole states, and otherwise expose=False.",
         )

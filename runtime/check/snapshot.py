@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from typing import NamedTuple
 
-from ..durable.access import release_mark
 from ..durable.access.moved_classes import StoredNames
 from ..durable.rows.row_items import Item
 from ..durable.workflows.history.keys import KEPT
@@ -40,13 +39,11 @@ class StoreSnapshot:
     Attributes:
         row_count: How many rows `rows` yields.
         names: The names of classes that the store has seen, and those that have data.
-        has_release_mark: Whether a release that records itself in the store has used it.
     """
 
     def __init__(self) -> None:
         self.row_count = 0
         self.names = StoredNames()
-        self.has_release_mark = False
         self._file = sqlite3.connect("")
         self._file.execute("PRAGMA journal_mode = OFF")
         self._file.execute("CREATE TABLE rows (id TEXT, schema INTEGER, payload BLOB, is_due INTEGER, op_id BLOB)")
@@ -71,7 +68,6 @@ class StoreSnapshot:
         if batch.table is Table.ROWS:
             for row in batch.records:
                 self.names.add(row[_ID], row[_PAYLOAD], row[_DUE])
-                self.has_release_mark |= row[_ID] == release_mark.ROW
             rows = [
                 (row[_ID], row[_SCHEMA], row[_PAYLOAD], row[_DUE] is not None, row[_OP_ID])
                 for row in batch.records

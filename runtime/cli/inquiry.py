@@ -40,7 +40,7 @@ REQUESTS_PER_NODE = 4
 
 Answer = dict[str, Any]
 
-TOO_OLD = f"runs a ringcast before 0.11, which is too old for the commands of 0.{THIS_RELEASE}"
+TOO_OLD = f"runs a ringcast before 0.{THIS_RELEASE - 1}, which is too old for the commands of 0.{THIS_RELEASE}"
 OLD_NODE_ADVICE = "use the node's own `ringcast` command, and upgrade it one release at a time"
 
 
@@ -84,8 +84,9 @@ async def exchange(
 
 
 def is_too_old(status: Answer) -> bool:
-    """Return whether a status is that of a node before 0.11, which names the same protocol as 0.11. Until 0.13."""
-    return "expect" not in status.get("standing", ())
+    """Return whether a status is that of a node which is older than the release before."""
+    _, highest = status.get("versions", {}).get("protocol", (0, 0))
+    return bool(highest < THIS_RELEASE - 1)
 
 
 def answered(replies: Iterable[tuple[Answer, Answer | NoAnswerError]]) -> list[tuple[Answer, Answer]]:

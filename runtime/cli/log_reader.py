@@ -205,6 +205,4 @@ class LogReader:
 
 
 def _reason_of(error: NoAnswerError) -> str:
-    if isinstance(error, RefusedError) and "it asks for 'logs'" in str(error):  # Until 0.13.
-        return "runs ringcast 0.11, which keeps no lines; upgrade it"
     return f"{'refuses' if isinstance(error, RefusedError) else 'does not answer'}: {error}"

@@ -8,7 +8,6 @@ from time import monotonic
 import click
 
 from ...actors.ref import is_spawned
-from ..reports.errors import NoAnswerError, RefusedError
 from ..reports.names import parse_actor
 from ..reports.why import Why, explain
 from .inquiry import Answer, Inquiry
@@ -67,12 +66,5 @@ async def _stop(inquiry: Inquiry, name: str, is_forced: bool, end: float) -> tup
 async def _request_stop(inquiry: Inquiry, found: Why, is_forced: bool, end: float) -> Answer:
     """Ask the actor's node, or any member if it has none."""
     members = await inquiry.roster()
-    details = {"actor": found["actor"], "force": is_forced}
-    for member in sorted(members, key=lambda member: member["id"] != found["node"]):
-        try:
-            return await request_to_end(inquiry, member, "stop", details, until=end)
-        except RefusedError as error:
-            # A node of 0.11 lacks the request, but obeys another member. Until 0.13.
-            if "it asks for 'stop'" not in str(error):
-                raise
-    raise NoAnswerError("all members run ringcast 0.11, which cannot stop an actor for a command; upgrade one of them")
+    member = next((one for one in members if one["id"] == found["node"]), members[0])
+    return await request_to_end(inquiry, member, "stop", {"actor": found["actor"], "force": is_forced}, until=end)

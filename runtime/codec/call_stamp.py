@@ -1,7 +1,7 @@
 """`CallStamp`: the `TypeStamp` of a handler's parameters, which is stored with the arguments of a call.
 
-Release 0.11 must ignore the stamp, and a stored call ``[args, kwargs, …]`` has no free part. So the stamp is put where
-decoding loses it:
+A stored call ``[args, kwargs, …]`` has no free part, and older ones have no stamp. So the stamp is put where decoding
+loses it:
 
 * Without keyword arguments, their empty dict is written as an empty `Counter`, whose unused option is the stamp.
 * Otherwise the first keyword is written twice, at first with that `Counter` as its value.

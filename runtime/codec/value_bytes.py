@@ -4,7 +4,7 @@ A dict's value has no part for the name of its class. Instead the first field is
 name as its value: ``{"cents": "Deposit", "cents": 5}``. When that is read into a dict, the second entry replaces the
 first, so `migrate` sees no additional field.
 
-A `TypeStamp` must be ignored by release 0.11, and be gone when that writes the value again. So it has no part either:
+A `TypeStamp` has no part either, so a value decodes alike with and without one:
 
 * In a map, the first field is written once more, with the stamp as its value. A class name comes before that.
 * In the extension of a record, the stamp is a fourth part, behind the extras.

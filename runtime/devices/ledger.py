@@ -11,7 +11,6 @@ aside for such a claim while it waits, so that smaller ones cannot starve it.
 from __future__ import annotations
 
 import json
-import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
@@ -37,7 +36,7 @@ class DeviceClaim:
         count: How many of those devices it needs.
         is_lasting: Whether it is an actor's, which makes way for nobody.
         devices: Those that it was granted; empty while it waits.
-        priority: That of the work for which it waits. None if a node of 0.11 has made the claim. Until 0.13.
+        priority: That of the work for which it waits.
     """
 
     name: str
@@ -48,7 +47,7 @@ class DeviceClaim:
     count: int
     is_lasting: bool
     devices: tuple[str, ...] = ()
-    priority: int | None = 0
+    priority: int = 0
 
     def encode(self) -> bytes:
         """Return the content of its file."""
@@ -63,14 +62,9 @@ class DeviceClaim:
             shares = tuple((device, Fraction(share)) for device, share in fields["shares"])
             head = fields["name"], fields["order"], fields["owner"], fields["who"]
             devices = tuple(fields["devices"])
-            return DeviceClaim(*head, shares, fields["count"], fields["is_lasting"], devices, fields.get("priority"))
+            return DeviceClaim(*head, shares, fields["count"], fields["is_lasting"], devices, fields.get("priority", 0))
         except (KeyError, TypeError, ValueError) as error:
             raise ValueError(f"the claim of another process is damaged ({error!r}): stop that process") from None
-
-    @property
-    def rank(self) -> int:
-        """Its priority as a number."""
-        return self.priority or 0
 
     def fitting(self, room: Room) -> list[str]:
         """Return the devices on which its share is left; none if those are too few."""
@@ -144,11 +138,9 @@ class DeviceLedger:
         """Return the claims that wait, in the order in which they are served."""
         holding = {claim.owner for claim in self.claims.values() if claim.devices}
         waiting = [claim for claim in self.claims.values() if not claim.devices]
-        # A node of 0.11 leaves a device to an earlier claim, which so must not leave it to that node. Until 0.13.
-        lowest = 0 if any(claim.priority is None for claim in waiting) else -math.inf
 
         def place(claim: DeviceClaim) -> tuple[bool, float, bool, int]:
-            return not claim.is_lasting, -max(claim.rank, lowest), claim.owner in holding, claim.order
+            return not claim.is_lasting, -claim.priority, claim.owner in holding, claim.order
 
         return sorted(waiting, key=place)
 
@@ -169,7 +161,7 @@ class DeviceLedger:
                 granted.append(replace(claim, devices=chosen))
             elif not self.has_device(claim.owner):
                 chosen = _emptiest(claim.fitting(beside_actors), claim.count, free)
-            elif claim.rank > waiting[-1].rank:
+            elif claim.priority > waiting[-1].priority:
                 chosen = _emptiest(self.devices_to_gain(claim), claim.count, free)
             claim.take_from(free, chosen)
             if claim.is_lasting:  # A later claim must not wait for room that this actor will keep.

@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError, Unreachable
 
 from ...actors.ref import display
-from ...discovery.window import release_of
 from ..activation.messages.envelope import Envelope
 from ..activation.messages.mailbox import charge, uncharge
 from ..links.link import PeerLink
@@ -149,9 +148,7 @@ class Locator:
         """Tell the sender of a forwarded tell where the actor runs. Its later ones would be lost with this node."""
         if self._host.is_leaving:
             return  # A sender does not let a leaving node drain, and its next tell would overtake the others.
-        member = self._host.members.get(teller)
-        takes_notice = member is not None and release_of(member) > 11  # Until 0.13.
-        if takes_notice and self._node_calls.can_call(teller, rpc.RUNS_ELSEWHERE):
+        if self._node_calls.can_call(teller, rpc.RUNS_ELSEWHERE):
             self._node_calls.notify(teller, rpc.RUNS_ELSEWHERE(name, key, node))
 
     async def _on_runs_elsewhere(self, name: str, key: Any, node: str) -> None:

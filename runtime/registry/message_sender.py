@@ -13,13 +13,11 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from ringcast.errors import CallError
 
 from ...discovery.member import View
-from ...discovery.window import release_of
 from ..transport import rpc
 from .messages import BATCH, Digests, Forget, InSync, Message, Offer, OfferAck, Put, PutAck, Rows, cost_in_rows, to_wire
 
@@ -172,21 +170,14 @@ class ReplicationSender:
     def _send(self, node: str, messages: list[Message]) -> None:
         """Send messages in one RPC. A failure is ignored, because the protocol repeats what is not answered."""
         as_table = self._reads_batches(node)
-        if not self._is_of_this_release(node):
-            messages = [replace(one, amendments={}) if isinstance(one, Put) else one for one in messages]
         encoded = [to_wire(message, as_table) for message in messages]
         request = rpc.REGISTER(self._host.node_id, encoded)
         if all(isinstance(message, _ROUTINE_MESSAGES) for message in messages):
             self._node_calls.notify(node, request)  # cheaper, since it asks for no reply
-        elif any(isinstance(message, Put) for message in messages) and self._is_of_this_release(node):
+        elif any(isinstance(message, Put) for message in messages):
             self._node_calls.run_posted(self._send_writes(node, encoded))
         else:
             self._node_calls.post(node, request)  # a node that leaves waits until these have arrived
-
-    def _is_of_this_release(self, node: str) -> bool:
-        """Return whether a member has `REGISTER_AND_ACKNOWLEDGE` and amendments, unlike one of 0.11. Until 0.13."""
-        member = self._host.members.get(node)
-        return member is not None and release_of(member) >= 12
 
     async def _send_writes(self, node: str, encoded: list[rpc.Parts]) -> None:
         with contextlib.suppress(CallError):

@@ -203,8 +203,7 @@ def from_wire(parts: list[Any]) -> Message:
     kind = cast("Callable[..., Message]", _KINDS[code])
     if kind is Offer:
         replicas = {partition: (replica[0], replica[1]) for partition, replica in rest[0].items()}
-        running = rest[1] if len(rest) > 1 else ()  # nodes of 0.11 omit an empty list. Until 0.13.
-        return Offer(view, replicas, tuple(running))
+        return Offer(view, replicas, tuple(rest[1]))
     if kind is OfferAck:
         return OfferAck(view)
     if kind is Digests:

@@ -184,10 +184,7 @@ class Reports:
             classes = [actor.name for actor in self.store.hosted if actor.run_operations]
             queues = self.durable.run_queue_owners() if details.get("queues") else []
             jobs = {actor.name: has_schedule(actor.cls) for actor in self.store.hosted if is_job_class(actor.cls)}
-            # The commands of 0.11 still look for these. Until 0.13.
-            abilities = {"has_selector": True, "has_batches": True, "finds_jobs": True}
-            abilities["searches_loosely"] = True  # A node of 0.11 cannot. Until 0.13.
-            return {"classes": classes, "queues": queues, "jobs": jobs, **abilities}
+            return {"classes": classes, "queues": queues, "jobs": jobs}
         if what in ("runs", "run"):
             desk = self.run_desk(details["class"])
             return await (desk.listed(details) if what == "runs" else desk.shown(details))

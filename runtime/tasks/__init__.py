@@ -20,8 +20,8 @@ Each layer imports only those below it, and a contract in .ci/layers.toml keeps 
 * `options` checks options, `scheduling` has the pure rules, and `pool_errors` depends on nothing else here.
 
 Pickles name classes and functions by their modules, and nodes of different releases exchange them. This is why the
-single modules from `api` downwards are in no folder. `packing`, `functions`, `arrays` and `kept` only keep such names
-for nodes of 0.11. Until 0.13.
+single modules from `api` downwards are in no folder. `packing`, `functions` and `arrays` only keep such names for nodes
+of 0.12. Until 0.14.
 
 README.md follows one task through all layers.
 """

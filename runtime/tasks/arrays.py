@@ -1,5 +1,5 @@
-"""Where nodes of 0.11 look for parts of `workers.packing.arrays`; see `legacy.class_paths`. Until 0.13."""
+"""The names by which nodes of 0.12 pickle the functions of `workers.packing.arrays`. Until 0.14."""
 
-from ..workers.packing.arrays import ArraySharing, _copy, _read_only, _same
+from ..workers.packing.arrays import _copy, _read_only, _same
 
-__all__ = ["ArraySharing", "_copy", "_read_only", "_same"]
+__all__ = ["_copy", "_read_only", "_same"]

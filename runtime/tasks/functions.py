@@ -1,4 +1,4 @@
-"""Where nodes of 0.11 look for parts of `workers.packing.functions`; see `legacy.class_paths`. Until 0.13."""
+"""The name by which nodes of 0.12 pickle a function of `workers.packing.functions`. Until 0.14."""
 
 from ..workers.packing.functions import _cached
 

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 from ringcast._device_needs import DeviceNeed
 from ringcast.errors import CallError
 
-from ...discovery.window import release_of
 from ..transport import rpc
 
 if TYPE_CHECKING:
@@ -26,8 +25,7 @@ async def nodes_without_room(
     """Return those of some nodes whose suitable devices are all held by actors, or rest for the function `who`."""
 
     async def has_room(node: str) -> bool:
-        member = host.members.get(node)
-        if member is None or release_of(member) < 12:  # A node of 0.11 cannot say. Until 0.13.
+        if node not in host.members:
             return False
         try:
             return await calls.call(node, rpc.HAS_DEVICE_ROOM(who, need.text), seconds=ROOM_INTERVAL)

@@ -82,16 +82,14 @@ def test_a_service_that_names_something_meets_its_next_release(before: Path, tmp
                 assert rolled_back(2) == "5 5"
 
 
-def test_on_the_default_store_the_new_node_waits_its_turn_or_takes_the_old_secret(before: Path, tmp_path: Path) -> None:
+def test_on_the_default_store_a_project_meets_its_next_release(before: Path, tmp_path: Path) -> None:
     folder = tmp_path / "shop"
     with contextlib.ExitStack() as old_release:
         old = old_release.enter_context(service(before, folder))
         assert old(1) == "1 1"
         with service(CHECKOUT, folder) as new:
-            refusal = new(1)
-            assert "cluster=" in refusal
-            secret = refusal.partition("RINGCAST_SECRET_FILE=")[2].split()[0]
-            with service(CHECKOUT, folder, RINGCAST_SECRET_FILE=secret) as advised:
-                assert advised(2) == "2 2"
+            assert (new(2), old(2)) == ("2 2", "3 3")
             old_release.close()
-            assert new(1).startswith("3 ")
+            assert new(1) == "4 4"
+            with service(before, folder) as rolled_back:
+                assert rolled_back(2) == "5 5"

@@ -1,4 +1,4 @@
-"""The release before reads what is saved with a stamp of its types, and leaves no stale stamp when it saves again."""
+"""The release before and this one read each other's stamps of types, so both refuse a changed type."""
 
 from __future__ import annotations
 
@@ -84,6 +84,7 @@ def test_a_rollback_and_the_next_upgrade(tmp_path: Path) -> None:
 
     assert run("int", 5) == [None] * 3
     assert run("str") == ["refused"] * 3
-    assert run("str", 1.5, release=before) == [[5]] * 3, "the release before compares no types"
-    # With the first stamp still there, these values would not fit a type that has changed.
-    assert run("str") == [[1.5]] * 3
+    assert run("str", release=before) == ["refused"] * 3
+    assert run("int", 7, release=before) == [[5]] * 3
+    assert run("str") == ["refused"] * 3
+    assert run("int") == [[7]] * 3

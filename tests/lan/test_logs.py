@@ -173,12 +173,11 @@ def test_a_job_that_prints_into_a_stalled_pipe_holds_up_no_other(shop: Workshop,
     assert "has dropped" in shop.logs("--run", id).stderr
 
 
-def test_a_member_of_the_release_before_is_named(shop: Workshop, tmp_path: Path) -> None:
-    """Until 0.13."""
+def test_a_member_of_the_release_before_is_read(shop: Workshop, tmp_path: Path) -> None:
     shop.wait_for_members(1)
     shop.start(2, "old", PYTHONPATH=str(extract(RELEASES[-1], tmp_path / "release")))
     shop.wait_for_members(2)
     done = shop.logs()
-    assert done.returncode == 1
+    assert done.returncode == 0
     assert " hub " in done.stdout
-    assert f"({shop.lab.addresses[2]}:7400) runs ringcast 0.11" in done.stderr
+    assert " old " in done.stdout

@@ -165,7 +165,7 @@ class StoreUser:
             return (
                 f"is the default store, and node {other.node}{where} of another project is using it. Give one of the "
                 'projects Node(cluster="NAME") or RINGCAST_CLUSTER=NAME, with which it gets a new, empty store. If the '
-                "two are one service, as in an upgrade from ringcast 0.11, stop that node first, or set "
+                "two are one service, stop that node first, or set "
                 f"RINGCAST_SECRET_FILE={user_secret()} for all its nodes"
             )
         if self.looks == NOBODY:

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from ringcast.errors import RingcastError
 
 from ....actors.job_target import KEYED_PREFIX, is_job_class
-from ....discovery.window import release_of
 from ...stores.enqueued_items import after_class, creates_job
 from ...transport import rpc
 from ..workflows.history.attempts import JOB_STEP
@@ -81,9 +80,6 @@ class JobAdmission:
         has_earlier_message = target in window.channels or window.size_of_channel(target)[0] > 0
         if node is None or not self._hosts.includes(node) or has_earlier_message:
             return False
-        member = self._host.members.get(node)
-        if message.trace is not None and (member is None or release_of(member) < 12):  # Until 0.13.
-            return False  # A node of 0.11 takes carried variables only from the outbox.
         if node not in self._busy_nodes.get(actor_class, ()):
             self._collected.setdefault((actor_class, node), {})[key] = message
             self._targets.add(target)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ....discovery.window import release_of
 from ...transport import rpc
 
 if TYPE_CHECKING:
@@ -23,9 +22,8 @@ class ErasedLines:
     def forget(self, actor: str) -> None:
         """Drop an actor's lines here, and tell the others. A member that does not answer must not fail the erasure."""
         self._host.recent_log.forget(actor)
-        for node, member in self._host.members.items():
-            keeps_lines = release_of(member) > 11  # Until 0.13.
-            if keeps_lines and node != self._host.node_id and self._node_calls.can_call(node, rpc.FORGET_LINES):
+        for node in self._host.members:
+            if node != self._host.node_id and self._node_calls.can_call(node, rpc.FORGET_LINES):
                 self._node_calls.post(node, rpc.FORGET_LINES(actor), repeat_while=lambda: True)
 
     async def _answer(self, actor: str) -> None:

@@ -1,8 +1,7 @@
 """Where the payload of a row has the `TypeStamp` under which its state was saved.
 
-The stamp must be read with the state, at no further request. Release 0.11 must ignore it, and must drop it when it
-saves the row, since the types may be others by then. The payload has no free part, so the stamp is put where decoding
-loses it:
+The stamp must be read with the state, at no further request, and older rows have none. The payload has no free part, so
+the stamp is put where decoding loses it:
 
 * Without reminders, their empty list is written as an empty `Counter`, whose unused option is the stamp.
 * With reminders, the policy of the first is read with ``str()``. It is written as an exception with that text, and the

@@ -264,7 +264,7 @@ class LockState(MemberState):
         word = notice[0]
         if word == "claim":
             self._claim = max(self._claim, notice[1])
-            self._is_claim_ahead = any(notice[2:])  # Until 0.13, an owner may leave this out.
+            self._is_claim_ahead = notice[2]
         elif (ticket := self.tickets.get(notice[1])) is None:
             return  # it was released, and the owner will hear of that
         elif word == "granted":

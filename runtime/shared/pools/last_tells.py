@@ -54,7 +54,6 @@ class LastTells:
         return state is not None and state.pool is not None and replica_of(self._pools.shared, cell) is not None
 
     async def _wait_for(self, node: str, actors: list[list[Any]]) -> None:
-        # A node of 0.11 refuses the question. Even that answer follows the tells that it has sent so far.
         with contextlib.suppress(RingcastError, TimeoutError):
             while True:
                 async with asyncio.timeout(ANSWER_TIMEOUT):

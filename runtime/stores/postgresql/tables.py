@@ -17,10 +17,10 @@ from typing import Any, cast
 import asyncpg
 
 from ringcast.errors import NOT_SENT, StoreError
+from ringcast.legacy.postgresql_stand_ins import drop_stand_ins
 from ringcast.logger import get_logger
 
 from .access import VISITORS, keep_private, open_to_visitors, row_security
-from .stand_ins import create_stand_ins, drop_stand_ins
 
 __all__ = ["DURABLY", "TABLES", "are_there", "create", "prepare", "prepare_items", "require_visible", "warnings"]
 
@@ -194,12 +194,7 @@ async def _create_store(connection: Any, store: str) -> None:
     names = connection.qualified(_NAMES).split(", ")
     if not connection.store_schema.is_default:
         await drop_stand_ins(connection)
-        await create(connection, store, names, TABLES)
-        return
-    # Until 0.13: the stand-ins, and the table of items that they need.
-    items = connection.qualified("ringcast_item")
-    await create(connection, store, [*names, items], TABLES + _ITEMS.format(table=items))
-    await create_stand_ins(connection)
+    await create(connection, store, names, TABLES)
 
 
 async def _cannot_make(connection: Any, store: str, error: Exception) -> StoreError:

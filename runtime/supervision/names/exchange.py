@@ -2,7 +2,7 @@
 
 * A spawn sends its name to all members, and returns once the owner of the equal key has it.
 * A node that runs an actor or holds its row sends the name a moment later, unless it has come from elsewhere. That
-  covers the actors that have come back after a fence, and those of the release before. Ends are sent in the same way.
+  covers the actors that have come back after a fence. Ends are sent in the same way.
 * A node that joins copies a senior member's index, and until then starts no keyed actor with a text as its key.
 
 A limited node may not call members. So two senior members send it the names of the classes that it hosts.
@@ -22,7 +22,6 @@ from ringcast.errors import CallError
 
 from ....actors.ref import POOL
 from ....discovery.features import UNLIMITED, has_feature
-from ....discovery.window import release_of
 from ...registry.taken_names import TakenName, TakenNames, name_in
 from ...transport import rpc
 
@@ -203,9 +202,9 @@ class NameExchange:
             await asyncio.wait(displacing, timeout=NAMES_TIMEOUT)
 
     def _others(self) -> list[Member]:
-        """Return the other members that keep an index."""
+        """Return the other members."""
         here = self._host.node_id
-        return [member for member in self._host.members.values() if member.id != here and knows_names(member)]
+        return [member for member in self._host.members.values() if member.id != here]
 
     # ---- joining ---------------------------------------------------------------------------------
 
@@ -217,7 +216,7 @@ class NameExchange:
         self._last_sends = {node: send for node, send in self._last_sends.items() if not send.done()}
         self._copies = {node: rest for node, rest in self._copies.items() if node in self._host.members}
         former_limited = self._limited
-        limited = [member for member in view.members if not is_full(member) and knows_names(member)]
+        limited = [member for member in view.members if not is_full(member)]
         self._limited = {(member.identity, member.hosts) for member in limited}
 
         if me.identity != self._incarnation and view.number:
@@ -279,12 +278,7 @@ def is_full(member: Member) -> bool:
     return has_feature(member.features, UNLIMITED)
 
 
-def knows_names(member: Member | None) -> bool:
-    """Return whether there is a member, and it has the RPC methods of this package. Until 0.13."""
-    return member is not None and release_of(member) > 11
-
-
 def _seniors(view: View) -> list[Member]:
     """Return the members that can give others an index, those first whose index is most likely complete."""
-    able = (member for member in view.members if is_full(member) and knows_names(member))
+    able = (member for member in view.members if is_full(member))
     return sorted(able, key=lambda member: member.seniority)

@@ -23,7 +23,7 @@ from ...activation.context.activation_context import caller_of
 from ...registry.decisions import NoSuchChild
 from ...registry.taken_names import TakenName, name_in
 from ...transport import rpc
-from .exchange import is_full, knows_names
+from .exchange import is_full
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -137,7 +137,7 @@ class Namesakes:
             return
         entry = name_in(row)
         owner = classes.owner_or_none(actor_class, entry.name)
-        if owner is None or not knows_names(self._host.members.get(owner)):
+        if owner is None:
             return
         try:
             request = rpc.IS_ACTIVE(entry.class_name, entry.name)

@@ -18,17 +18,14 @@ from ....actors.supervision import Restart
 from ...registry.specs import have_same_placement
 from ...routing.node_calls import FIRST_RETRY, LAST_RETRY, TryAgain
 from ...transport import rpc
-from ..notes_format import options_to_wire
 from ..spawn_state import require_spawn_state, spawn_state_of
 from ..spawning.arguments import changed_argument
-from .exchange import knows_names
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...registry.rows import RegistryRow
     from ...routing.node_calls import NodeCalls
-    from ..declaration import ChildDeclaration
     from ..supervision import Supervision
 
 
@@ -57,16 +54,16 @@ class SpecReplacer:
         await self._replace_while_waiting(row, spec)
         return False
 
-    async def replace_child(self, row: RegistryRow, node: str | None, declaration: ChildDeclaration) -> None:
+    async def replace_child(self, row: RegistryRow, node: str | None) -> None:
         """Change the child that a spawn has found on `node`, or else follow it. `row` is what the spawn asks for."""
         with contextlib.suppress(CallError):
-            if await self._try_child(row, node, declaration):
+            if await self._try_child(row, node):
                 return
         me = self._registry.me
 
         async def attempt() -> TryAgain | None:
             host, _ = await self._registry.find(*row.actor)
-            is_done = host is None or await self._try_child(row, host[0], declaration)
+            is_done = host is None or await self._try_child(row, host[0])
             return None if is_done else TryAgain()
 
         async def follow() -> None:
@@ -75,16 +72,12 @@ class SpecReplacer:
 
         self._host.background(follow())
 
-    async def _try_child(self, row: RegistryRow, node: str | None, declaration: ChildDeclaration) -> bool:
+    async def _try_child(self, row: RegistryRow, node: str | None) -> bool:
         """Send the change to a child's node. Return False if the child is not there."""
         if node is None:
             await self._replace_while_waiting(row, row.spec)
             return True
-        if knows_names(self._host.members.get(node)):
-            return await self._node_calls.call(node, rpc.REPLACE_SPEC(*row.actor, None, row.spec, row.restart.value))
-        # A node of 0.11 only stores the change, which then applies when the child leaves it. Until 0.13.
-        request = rpc.REDECLARE(*row.actor, row.spec, row.restart.value, options_to_wire(declaration.options))
-        return await self._node_calls.call(node, request) is not None
+        return await self._node_calls.call(node, rpc.REPLACE_SPEC(*row.actor, None, row.spec, row.restart.value))
 
     async def _replace_while_waiting(self, row: RegistryRow, spec: bytes) -> None:
         """Change an actor that waits for a node. Its leader takes the spec from a claim like a supervisor's."""

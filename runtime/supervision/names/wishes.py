@@ -9,8 +9,6 @@ take the actor when the last old process has gone, and keep the deployment's arg
 
 Wishes are not replicated. A process whose wish is not in force asks all members about theirs: at its spawn, and
 whenever a member has gone. The actor's node takes the change only if nobody has made another one meanwhile.
-
-A member of 0.11 cannot answer, and counts as wishing for what the actor has. Until 0.13.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ from ....actors.supervision import TEMPORARY, Restart
 from ...routing.node_calls import TryAgain
 from ...transport import rpc
 from ..spawning.arguments import is_same_spec
-from .exchange import is_full, knows_names
+from .exchange import is_full
 
 if TYPE_CHECKING:
     from ....discovery.member import Identity, Member, View
@@ -176,8 +174,6 @@ class SpawnWishes:
         Raises:
             CallError: If a member does not answer.
         """
-        if not all(map(knows_names, self._other_spawners())):
-            return False
         row = await self._registry.row_of_named(*actor)
         if row is None or row.is_local or row.restart is TEMPORARY:
             return False  # such an actor ends with its node
@@ -204,7 +200,7 @@ class SpawnWishes:
     async def _is_wished_by(
         self, members: list[Member], actor: ActorId, spec: bytes | None, restart: Restart | None
     ) -> bool:
-        nodes = [member.id for member in members if knows_names(member)]
+        nodes = [member.id for member in members]
         request = rpc.WISHES_FOR(*actor, spec, None if restart is None else restart.value)
         answers = (await self._node_calls.call_each(nodes, request)).values()
         if any(answer is True for answer in answers):

@@ -11,7 +11,6 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CallTimeout, Unreachable
 
 from ....actors.ref import ActorRef, display, require_ref
-from ....discovery.window import release_of
 from ...activation.lifecycle.life import EndReason
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
@@ -121,8 +120,7 @@ class ActorStopper:
 
         async def attempt() -> TryAgain | None:
             owner = classes.owner(classes.named(type_name), key, None)
-            # Limited nodes lack the method, and so do those of 0.11. The second is checked until 0.13.
-            if not node_calls.can_call(owner, rpc.STOP_IF_OWNED) or release_of(self._host.members[owner]) < 12:
+            if not node_calls.can_call(owner, rpc.STOP_IF_OWNED):  # Limited nodes lack the method.
                 await node_calls.call(owner, rpc.STOP(type_name, key))
                 return None
             if await node_calls.call(owner, rpc.STOP_IF_OWNED(type_name, key)):

@@ -21,7 +21,6 @@ from ringcast._timing.clock import monotonic
 
 from ....actors.actor import Actor
 from ....discovery.partitions.ring import key_hash, partition_of
-from ....discovery.window import release_of
 from ...transport import rpc
 
 if TYPE_CHECKING:
@@ -121,8 +120,6 @@ class EndedWatches:
                 self._node_calls.post(node, request, repeat_while=lambda: self._registry.me == me)
 
     def _listens(self, node: str) -> bool:
-        if release_of(self._host.members[node]) < 12:  # A node of 0.11 lacks the method. Until 0.13.
-            return False
         return node != self._host.node_id and self._node_calls.can_call(node, rpc.WATCHES_ENDED)
 
     async def _on_announced(self, ends: list[list[Any]]) -> None:

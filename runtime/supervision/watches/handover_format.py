@@ -30,7 +30,7 @@ KEEP = "keep"
 """The reason to keep an actor running that it has called `Context.keep_running`. Others are about its subscriptions."""
 
 _BEFORE_REASONS = " by "
-"""`origin_in` ignores what follows this. So does a node of 0.11, which keeps the actor running as if for `KEEP`."""
+"""`origin_in` ignores what follows this."""
 
 HandoverId = tuple[ActorId, ActorId]
 """Identifies a watch or request: the actor to which it belongs, and the target or its placeholder."""

@@ -8,12 +8,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ringcast.legacy.class_paths import pickled_as_part_of
-
 from ..kept import Kept
 from ..payloads import FILE_BYTES
-
-_PICKLED_MODULE = "ringcast.runtime.tasks.arrays"
 
 SNAPSHOT_BYTES = 1 << 20
 """A writable array below this size is compared with its earlier content."""
@@ -130,7 +126,6 @@ def reduce_writable(value: Any) -> Any:
 # Pickles refer to the following functions by their names.
 
 
-@pickled_as_part_of(_PICKLED_MODULE)
 def _read_only(make: Callable[..., Any], args: tuple[Any, ...], state: object = None) -> object:
     array = make(*args)
     if state is not None:
@@ -139,11 +134,9 @@ def _read_only(make: Callable[..., Any], args: tuple[Any, ...], state: object = 
     return array
 
 
-@pickled_as_part_of(_PICKLED_MODULE)
 def _copy(array: Any) -> object:
     return array.copy("K")
 
 
-@pickled_as_part_of(_PICKLED_MODULE)
 def _same(value: object) -> object:
     return value

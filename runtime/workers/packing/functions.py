@@ -14,7 +14,7 @@ from typing import Any, cast
 import cloudpickle
 
 from ringcast.interpreter.code_objects import checksum_of, names_in
-from ringcast.legacy.class_paths import FORMER_MODULES, pickled_as_part_of
+from ringcast.legacy.class_paths import FORMER_MODULES
 
 from ....actors.naming import MAIN_MODULES
 from ..application.importer import LOCAL, SentLoader, source_of
@@ -168,7 +168,6 @@ def reduce_cached(fn: Any) -> tuple[Any, ...] | None:
     return None if is_named else (_cached, (fn.__wrapped__, fn.cache_parameters()))
 
 
-@pickled_as_part_of("ringcast.runtime.tasks.functions")
 def _cached(fn: Any, parameters: dict[str, Any]) -> object:
     """Wrap a received function in a new cache. Pickles refer to this function by its name."""
     return functools.lru_cache(parameters["maxsize"], parameters["typed"])(fn)

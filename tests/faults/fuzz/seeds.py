@@ -168,7 +168,7 @@ def main() -> None:
     """Write the corpus of every target."""
     hello = pack(
         {
-            "protocol": [1, 1],
+            "protocol": [12, 13],
             "cluster": CLUSTER,
             "node": "peer",
             "incarnation": 1,

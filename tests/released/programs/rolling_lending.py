@@ -2,8 +2,8 @@
 
     python rolling_lending.py OLD NEW     two checkouts
 
-`Count` is placed on the hub, as the release before requires. `Spread` is placed on the new workers, which must be told why it
-cannot run while the hub is old, and run it once the hub is new. All nodes behave as if they listened on a network address.
+`Count` is placed on the hub, and `Spread` on the workers, which borrow the hub's file. So each version lends to both, and
+borrows from both. All nodes behave as if they listened on a network address.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from unittest import mock
 from rolling import Process
 
 import ringcast
-from ringcast import ConfigError, DurableActor, Labels, Node, NodeConfig, Seeds, StoreError
+from ringcast import DurableActor, Labels, Node, NodeConfig, Seeds
 from ringcast.runtime.node.options import Options
 
 
@@ -32,30 +32,20 @@ class Count(DurableActor[int], name="lending.Count", placement=Labels(kind="hub"
         return self.state
 
 
-class Spread(DurableActor[int], name="lending.Spread", placement=Labels(kind="worker", version="new")):
+class Spread(DurableActor[int], name="lending.Spread", placement=Labels(kind="worker")):
     async def add(self) -> int:
         self.state += 1
         return self.state
 
 
-async def add_to(node: Node, cls: type[Count | Spread]) -> None:
-    """A count that skips or repeats is a failure."""
-    file = Path(cls.__name__)
+async def visit(node: Node) -> None:
+    """A count that skips or repeats is a failure. There are enough keys for each worker to own some."""
+    file = Path("count")
     expected = int(file.read_text()) + 1 if file.exists() else 1
-    found = await node.ref(cls, 0).add()
-    assert found == expected, f"{cls.__name__}: expected {expected}, found {found}"
-    file.write_text(str(found))
-
-
-async def visit(node: Node, names: list[str]) -> None:
-    await add_to(node, Count)
-    if not any(name.startswith("new-worker") for name in names):
-        return
-    if any(name.startswith("new-hub") for name in names):
-        await add_to(node, Spread)
-        return
-    [refusal] = await asyncio.gather(node.ref(Spread, uuid.uuid4().hex).add(), return_exceptions=True)
-    assert isinstance(refusal, ConfigError | StoreError) and "upgrade it" in str(refusal), f"beside an old hub: {refusal!r}"
+    refs = [node.ref(Count, 0), *(node.ref(Spread, key) for key in range(20))]
+    found = await asyncio.gather(*(ref.add() for ref in refs))
+    assert set(found) == {expected}, f"expected {expected}, found {found}"
+    file.write_text(str(expected))
 
 
 async def serve(name: str, *seeds: str) -> None:
@@ -67,7 +57,7 @@ async def serve(name: str, *seeds: str) -> None:
         while names := await orders.get():
             while {member.labels["name"] for member in node.members} != set(names):
                 await asyncio.sleep(0.02)
-            await visit(node, names)
+            await visit(node)
             print("tried", flush=True)
 
     version, kind, _ = name.split("-")

@@ -155,5 +155,5 @@ class Lenders:
 def _does_not_lend(owner: Member) -> str:
     return (
         f"{name_of(owner)} does not lend its store: only a SQLite file is lent. Give this node the same "
-        "PostgreSQL or Redis, with Node(store=…) or RINGCAST_STORE. If that node runs ringcast 0.11, upgrade it"
+        "PostgreSQL or Redis, with Node(store=…) or RINGCAST_STORE"
     )

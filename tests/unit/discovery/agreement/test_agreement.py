@@ -291,11 +291,11 @@ def test_a_voter_renews_members_and_updates_outdated_nodes() -> None:
     assert bench.said(B, Renew(X, 4, 9)) == [("b:1", Decided(X, (view(5, ME, B, C),)))]
     assert bench.said(B, Renew(X, 6, 9)) == [("b:1", Fetch(X, 5))]
     six = view(6, ME, B, C, D)
-    said = bench.said(B, Renew(X, 6, 9, (six,)))
+    bench.hear(B, Decided(X, (six,)))
     assert bench.core.view == six
-    assert ("b:1", Renewed(X, 6, 9)) in said
+    assert ("b:1", Renewed(X, 6, 9)) in bench.said(B, Renew(X, 6, 9))
     assert bench.said(B, Fetch(X, 5)) == [("b:1", Decided(X, (six,), True))]
-    [fence] = of(SelfFence, bench.hear(B, Renew(X, 7, 9, (view(7, B, C, D),))))
+    [fence] = of(SelfFence, bench.hear(B, Decided(X, (view(7, B, C, D),))))
     assert fence.why == "the other members removed this node from the view"
 
 

@@ -35,7 +35,7 @@ def test_all_share_the_keys_if_all_serve_or_none_does() -> None:
     assert hosts(replace(service("a"), leaving=True), script("b"))["Cart"] == ("b",)
 
 
-def test_the_rule_waits_for_the_last_member_of_the_release_before() -> None:
+def test_the_rule_waits_for_the_last_member_without_a_release() -> None:  # Until 0.14
     old = replace(script("c", holds="spares"), leaving=True)
     assert hosts(service("a"), script("b"), old)["Cart"] == ("a", "b")
 

@@ -101,7 +101,7 @@ def status_of(name: str, address: str, members: list[Answer], number: int = 3, r
         "unfinished_indexes": [],
         "view": {"lineage": "l", "number": number},
         "secret": {"signs": "0a1b2c3d", "accepts": ["0a1b2c3d"]},
-        "versions": {"ringcast": "1.2.3", "protocol": [1, 1], "python": "3.11.7"},
+        "versions": {"ringcast": "1.2.3", "protocol": [1, 12], "python": "3.14.2"},
         "members": members,
         "stats": {"actors": 2, "calls": 30, "links_up": 1, "dead_letters": 4},
     }
@@ -427,14 +427,14 @@ def test_the_views_of_all_that_are_found_are_looked_at(monkeypatch: pytest.Monke
 
 
 def test_status_warns_of_an_upgrade_that_does_not_end() -> None:
-    with pair(lambda status: status | {"versions": {"ringcast": "2.0.0", "protocol": [1, 2]}}) as (one, _):
+    with pair(lambda status: status | {"versions": {"ringcast": "2.0.0", "protocol": [12, 13]}}) as (one, _):
         result = ringcast_("status", "--node", one.at, "--timeout", "30")
     assert result.exit_code == 0
     assert "version 1.2.3: one\nversion 2.0.0: two\n" in result.stdout
-    assert "Protocol versions 1 and 2 have been in use together" in result.stdout
+    assert "Protocol versions 12 and 13 have been in use together" in result.stdout
 
 
 def test_status_lists_versions_by_their_numbers() -> None:
-    with pair(lambda status: status | {"versions": {"ringcast": "1.10.0", "protocol": [1, 1]}}) as (one, _):
+    with pair(lambda status: status | {"versions": {"ringcast": "1.10.0", "protocol": [1, 12]}}) as (one, _):
         result = ringcast_("status", "--node", one.at, "--timeout", "30")
     assert "version 1.2.3: one\nversion 1.10.0: two\n" in result.stdout

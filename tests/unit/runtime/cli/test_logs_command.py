@@ -305,7 +305,7 @@ async def test_a_clock_that_is_off_changes_neither_the_order_nor_since(
 @pytest.mark.parametrize(
     ("answer", "notice"),
     [
-        ({"error": "the request is wrong: it asks for 'logs'; there are status, actors"}, "runs ringcast 0.11"),
+        ({"error": "the request is wrong"}, "refuses: the request is wrong"),
         ({"rows": 1}, "does not answer: its reply is not valid"),
     ],
 )

@@ -10,9 +10,8 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, ActorStopped, CallError, ChildSpec, Labels, Node, Supervisor, props, submit
-from ringcast.runtime.node.node_requests import NodeRequests
 from tests.unit.runtime.cli.beside_nodes import invoke
-from tests.unit.runtime.places import Place, eventually, gates, new_cluster, raised
+from tests.unit.runtime.places import Place, gates, new_cluster, raised
 
 
 class Cook(Actor, name="stop.Cook"):
@@ -116,22 +115,6 @@ async def test_force_cancels_a_stuck_turn_but_not_on_stop(here: Place, is_spawne
     assert (await command(here, "Cook", "a", "--force"))[0] == 0
     assert isinstance(await raised(stuck), CallError)
     assert gates.seen == ["keyed"]
-
-
-async def test_another_member_stops_the_actor_of_a_node_that_lacks_the_request(
-    there: Place, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    answer = NodeRequests.answer
-
-    async def answer_as_before(self: NodeRequests, request: dict[str, Any], *sender: Any) -> Any:
-        if request["what"] == "stop" and self._node is there.owner:
-            raise ValueError("it asks for 'stop'; there are status, actors, locate, leave, dissolve and knock")
-        return await answer(self, request, *sender)
-
-    monkeypatch.setattr(NodeRequests, "answer", answer_as_before)
-    await (await there.node.spawn(props(Cook, "ann"), name="ann")).name()
-    assert (await command(there, "Cook(/ann)"))[0] == 0
-    await eventually(lambda: gates.seen == ["ann"])
 
 
 async def test_wrong_names(here: Place) -> None:

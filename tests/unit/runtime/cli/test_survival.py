@@ -7,7 +7,6 @@ import contextlib
 import json
 from pathlib import Path
 from typing import Any
-from unittest import mock
 
 import pytest
 
@@ -15,7 +14,6 @@ from ringcast import Node, Seeds
 from ringcast.discovery.features import CONTINUES, DECIDER, WITHOUT_STORE
 from ringcast.discovery.member import Member, View
 from ringcast.runtime.cli.survival import statements
-from ringcast.runtime.reports import decider
 from ringcast.runtime.reports.decider import decider_of, standing_of
 from tests.members import real
 from tests.servers import free_port
@@ -106,7 +104,7 @@ def test_status_says_whether_both_sides_of_a_split_go_on() -> None:
 async def test_a_command_says_that_a_node_is_too_old(
     options: dict[str, Any], command: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(decider, "standing_of", mock.Mock(return_value={"may_found": True}))
+    monkeypatch.setattr("ringcast.runtime.node.node_requests.PROTOCOL", (1, 1))
     async with Node(discovery=[], **options) as node:
         words = ["--node", node.address, "--cluster", options["cluster"], "--secret", options["secret"]]
         words += ["--interface", "127.0.0.1", "--seconds", "0"] if command == "doctor" else []

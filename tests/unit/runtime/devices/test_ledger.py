@@ -208,10 +208,9 @@ def test_nobody_makes_way_for_a_higher_priority_that_would_gain_nothing() -> Non
     assert not machine.hold(small).must_make_way(machine.ledger, [], 0.0)
 
 
-@pytest.mark.parametrize(("priority", "first"), [(0, "later"), (None, "low")], ids=["this release", "0.11"])
-def test_a_low_priority_keeps_its_place_before_a_node_that_knows_none(priority: int | None, first: str) -> None:
+def test_a_low_priority_waits_behind_a_later_claim() -> None:
     machine = Machine(a=24)
     machine.ask("holder")
     machine.ask("low", priority=-1)
-    machine.ask("later", priority=priority)
-    assert machine.ledger.waiting()[0].owner == first
+    machine.ask("later")
+    assert machine.ledger.waiting()[0].owner == "later"

@@ -88,7 +88,6 @@ def test_a_rebuild_does_not_wait_for_a_member_that_is_excluded() -> None:
 
 
 def test_an_offer_lists_the_partitions_with_running_actors() -> None:
-    assert from_wire([0, 3, {7: [2, 9]}]) == Offer(3, {7: (2, 9)}, ())  # as 0.11 sends it. Until 0.13.
     offer: Message = Offer(3, {7: (2, 9)}, (8,))
     assert from_wire(to_wire(offer)) == offer
 

@@ -22,11 +22,8 @@ class Child(Actor):
         return 1
 
 
-@pytest.mark.parametrize(("release", "most_requests"), [(12, 5), (11, 9)])
 @simulated
-async def test_requests_for_a_spawn_and_a_stop(
-    release: int, most_requests: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_requests_for_a_spawn_and_a_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     requests = Counter[str]()
     deleted: list[object] = []
     send = NodeCalls._send
@@ -49,9 +46,8 @@ async def test_requests_for_a_spawn_and_a_stop(
             await node.stop(child)
         await asyncio.sleep(2 * message_sender.DELETION_WAIT)
 
-    monkeypatch.setattr(message_sender, "release_of", lambda member: release)
     async with cluster(3) as c:
         await c.node(0).run(story)
-        assert requests["register"] + requests["register_and_acknowledge"] <= most_requests * SPAWNS
-        assert ("register_and_acknowledge" in requests) == (release == 12)
+        assert requests["register"] + requests["register_and_acknowledge"] <= 5 * SPAWNS
+        assert "register_and_acknowledge" in requests
         assert len(deleted) == 2 * SPAWNS

@@ -198,9 +198,7 @@ asyncio.run(main(*sys.argv[1:]))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("query", ["", "?schema=ringcast"])
-async def test_the_release_before_continues_on_a_new_store(
-    shop: Shop, tmp_path: Path, query: str
-) -> None:  # Until 0.13
+async def test_the_release_before_continues_on_a_new_store(shop: Shop, tmp_path: Path, query: str) -> None:
     from tests.released.check import RELEASES, extract
 
     await add(shop.address, 700)

@@ -247,9 +247,8 @@ def test_a_module_from_the_nodes_disk_is_not_kept_for_the_next_submitter(far: Ma
 
 
 @pytest.mark.slow
-def test_a_node_that_takes_no_programs_gets_the_modules_inside_the_function(project: Project, tmp_path: Path) -> None:
-    prelude = "import ringcast.runtime.tasks.service as service; service.REVISION = 0"
-    with machine(tmp_path / "earlier", prelude=prelude) as far, far.executor() as pool:
+def test_a_changed_module_reaches_functions_that_are_inside_a_large_value(project: Project, far: Machine) -> None:
+    with far.executor() as pool:
         for number in (1, 2):
             steps = project.load(steps=f"def add(n): return n + {number}\nasync def wait(): return {number}")
             large = partial(script("def call(padding, add, n): return add(n)")["call"], bytes(100_000), steps.add)

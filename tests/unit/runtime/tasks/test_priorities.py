@@ -12,7 +12,6 @@ from typing import Any
 import pytest
 
 from ringcast import ConfigError, Device, Labels, Node, NodeConfig, task
-from ringcast.runtime.tasks.peers.roster import Roster
 from ringcast.testing import Cluster, cluster, simulated
 
 virtual = simulated(modules=[__name__])
@@ -144,13 +143,10 @@ async def test_the_age_of_overtaken_tasks_keeps_growing() -> None:
         await asyncio.gather(backlog, urgent)
 
 
-@pytest.mark.parametrize("runner_is_told", [True, False], ids=["this release", "a runner of 0.11"])
 @pytest.mark.parametrize("has_device", [False, True])
 @pytest.mark.parametrize("seed", range(3))
 @virtual
-async def test_a_submitters_tasks_start_by_priority(
-    seed: int, has_device: bool, runner_is_told: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_submitters_tasks_start_by_priority(seed: int, has_device: bool) -> None:
     rng = Random(seed)
     places: list[Any] = [GPU] if has_device else [Labels(room="lab"), None]
 
@@ -165,9 +161,6 @@ async def test_a_submitters_tasks_start_by_priority(
         return [(await start, priority) for start, priority in submitted]
 
     async with lab() as c:
-        if not runner_is_told:
-            monkeypatch.setattr(Roster, "takes_priorities", lambda self, node: False)
-            monkeypatch.setattr("ringcast.runtime.tasks.submitting.submitter.Submitter._send_priority", lambda *_: None)
         priorities = [priority for _, priority in sorted(await c.node(0).run(work))]
     assert priorities == sorted(priorities, reverse=True)
 

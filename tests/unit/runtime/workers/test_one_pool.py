@@ -42,9 +42,16 @@ class Local: ...
 packer = Packer("node", Files([]), print)
 values = [functools.cache(lambda: 1), Local(), Kept("1.a.node"), ArraySharing(1), _copy, MissingModule]
 pickled = packer.dump(values, classes={}).payload
-assert b"runtime.workers" not in pickled, pickled
+assert b"runtime.workers.packing.packer" not in pickled and b"runtime.workers.kept" not in pickled, pickled
 cached, _, kept, _, *named = packer.load(pickled)
 assert (cached(), type(kept), named) == (1, Kept, [_copy, MissingModule])
+
+# The release before names the other functions by their former modules.
+from ringcast.runtime.workers.packing.functions import _cached
+assert packer.load([b"cringcast.runtime.tasks.arrays\\n_copy\\n."]) is _copy
+assert packer.load([b"cringcast.runtime.tasks.functions\\n_cached\\n."]) is _cached
+# The next one names the placeholders by their own.
+assert packer.load([b"cringcast.runtime.workers.packing.packer\\n_ref\\n."]) == packer._make_ref
 """
 
 

@@ -19,8 +19,6 @@ import pytest
 
 from ringcast import After, DurableActor, NodeConfig, index, stored_list, testing
 from ringcast.errors import StoreError
-from ringcast.runtime.durable.access import release_mark
-from ringcast.runtime.stores import Claim
 from ringcast.runtime.stores.sql_views import JSON_ITEM
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.check.in_memory import check
@@ -136,9 +134,6 @@ async def test_the_check_compares_every_entry() -> None:
         assert (finding.kind, sorted(finding.keys), "version=2" in finding.remedy) == ("index", ["100", "139"], True)
 
         release(lambda case: max(case.value, 101), version=2, expose=None)
-        [finding] = (await check(store, hosts=HOSTS)).findings  # A simulated store has no mark, as after 0.11.
-        assert (finding.kind, "expose=True" in finding.remedy) == ("index", True)
-        await store.claim(Claim(release_mark.ROW, "any", 0, "node"))
         report = await check(store, hosts=HOSTS)
         assert (report.findings, ["NotAllowed" in group.cause for group in report.unchecked]) == ([], [True])
 

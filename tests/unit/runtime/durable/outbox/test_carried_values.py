@@ -140,11 +140,11 @@ async def test_a_send_in_the_applications_transaction_has_them_too() -> None:
 
 
 @pytest.mark.parametrize("error", [None, "", "note", "ValueError: no"])
-def test_the_release_before_reads_a_message_with_values(error: str | None) -> None:
+def test_a_message_with_values_has_the_five_parts_of_every_other(error: str | None) -> None:
     codec = Node(discovery=[], store="memory:")._parts.store.codec
     message = OutboxMessage(1, "id", ("Ledger", (1, "a"), None), "note", b"\x93", error, " \0values")
     value = message.to_value(codec)
-    id, (class_name, key, node), method, packed, stored_error = codec.unpack_stored(value)  # as 0.11 does
+    id, (class_name, key, node), method, packed, stored_error = codec.unpack_stored(value)
     assert (id, (class_name, key, node), method, packed) == message[1:5]
     assert (stored_error or "").strip() == (error or "")
     assert OutboxMessage.from_item(("o:1", value), codec).trace == message.trace
