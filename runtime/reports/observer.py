@@ -69,7 +69,10 @@ class ClusterObserver:
         search = RunSearch(self._cluster, is_loose=True)
         if "unique_id" in query:
             run = {name: query.get(name, "") for name in ("class", "row", "unique_id", "node")}
-            return await search.shown(run, values=self._shows_values)
+            shown = await search.shown(run, values=self._shows_values)
+            if not self._shows_values:  # A node of 0.12 sends the requests in any case. Until 0.14.
+                shown["approvals"] = [approval | {"request": None} for approval in shown.get("approvals", ())]
+            return shown
         hosts = await search.hosts()
         chosen = {name: member for name, member in hosts.items() if query.get("class") in (None, "", name)}
         status = query.get("status") or None
