@@ -139,11 +139,14 @@ class Endpoint(Parameters):
 
     def body_from_query(self, query: bytes) -> bytes:
         """Return the arguments in a query string as a JSON object."""
-        given: dict[str, Any] = {}
+        members: list[str] = []
         for name, texts in parse_qs(query.decode(errors="replace"), keep_blank_values=True).items():
-            values = [_parsed(text) for text in texts] if name in self.json_parameters | self._numbers else texts
-            given[name] = values if name in self._repeated or len(values) > 1 else values[0]
-        return json.dumps(given).encode()
+            may_be_json = name in self.json_parameters | self._numbers
+            # JSON is passed on as it is, because parsing it would round its numbers.
+            values = [text if may_be_json and _is_json(text) else json.dumps(text) for text in texts]
+            value = f"[{', '.join(values)}]" if name in self._repeated or len(values) > 1 else values[0]
+            members.append(f"{json.dumps(name)}: {value}")
+        return f"{{{', '.join(members)}}}".encode()
 
 
 def read_endpoints(classes: Iterable[type[Actor]], keys: Mapping[type[Actor], Any]) -> dict[tuple[str, str], Endpoint]:
@@ -192,11 +195,12 @@ def _is_structured(schema: Schema, whole: Schema) -> bool:
     return any(one.get("type") in ("array", "object") for one in _alternatives(schema, whole))
 
 
-def _parsed(text: str) -> Any:
-    """Return the value of JSON text. Other text is left for pydantic to convert or report."""
+def _is_json(text: str) -> bool:
+    """Return whether text is one JSON value. Other text is left for pydantic to convert or report."""
     with contextlib.suppress(ValueError):
-        return from_json(text)
-    return text
+        from_json(text)
+        return True
+    return False
 
 
 def _invalid(error: ValidationError, whole: str) -> Problem:

@@ -49,6 +49,8 @@ def _of_registration(registration: Registration) -> ForeignType:
         dumped = TypeAdapter[Any](dump if isinstance(dump, type) else get_type_hints(dump).get("return", Any))
 
     def load(text: bytes) -> Any:
+        if dumped.core_schema["type"] == "decimal" and not text.startswith(b'"'):
+            text = b'"%s"' % text  # Pydantic would read the number as a float.
         return registration.load(dumped.validate_json(text))
 
     return ForeignType(load, dump, lambda: _self_contained(dumped.json_schema()))

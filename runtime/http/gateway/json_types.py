@@ -4,6 +4,7 @@ Pydantic builds the core schema of the hint. It is rewritten where pydantic has 
 
 * Bytes are base64 in the standard alphabet, except in a pydantic model, which keeps its own settings.
 * The classes of `foreign_types` get a JSON form.
+* A `Decimal` gets all digits of a JSON number; see `exact_numbers`.
 * For a large body, each collection stops at its first wrong item.
 """
 
@@ -27,6 +28,7 @@ from pydantic_core import (
     to_json,
 )
 
+from .exact_numbers import as_written, reading_numbers_of, with_written_numbers
 from .foreign_types import ForeignType, foreign_type
 
 Schema = dict[str, Any]
@@ -58,6 +60,7 @@ class JsonType:
     def __init__(self, hint: Any) -> None:
         """Raise whatever pydantic raises for a hint that it cannot read."""
         self._has_records = self.may_vary = False
+        self._may_have_decimals = False
         self.core: Any = _rewritten(_adapter(hint).core_schema, self._adapt)
         self.validator = _compiled(SchemaValidator, self.core)
 
@@ -67,7 +70,11 @@ class JsonType:
 
     def read(self, text: bytes) -> Any:
         """Return the validated value of JSON text, or raise pydantic's `ValidationError`."""
-        return (self.validator if len(text) <= SMALL_BODY else self._hasty_validator).validate_json(text)
+        validator = self.validator if len(text) <= SMALL_BODY else self._hasty_validator
+        if not self._may_have_decimals:
+            return validator.validate_json(text)
+        with reading_numbers_of(text):
+            return validator.validate_json(text)
 
     def write(self, value: Any) -> bytes:
         """Return a value as one line of JSON.
@@ -103,7 +110,11 @@ class JsonType:
         self.may_vary |= bool(is_generated or schema.get("custom_init") or kind.startswith(_RUN_CODE))
         if kind == "is-instance" and (foreign := foreign_type(schema["cls"])) is not None:
             self._has_records |= hasattr(schema["cls"], "__struct_fields__")
+            self._may_have_decimals = True
             return {**schema, **_foreign_schema(schema["cls"], foreign)}
+        if kind == "decimal":
+            self._may_have_decimals = True
+            return _exact_decimal_schema(schema)
         self._has_records |= kind in _RECORDS
         if is_in_model:
             return schema
@@ -174,10 +185,16 @@ def _writing(function: Callable[[Any], Any]) -> core_schema.SerSchema:
     return core_schema.plain_serializer_function_ser_schema(function, when_used="json")
 
 
+def _exact_decimal_schema(schema: Schema) -> Schema:
+    # Even a strict schema takes text from JSON, but not from a function.
+    inner: Any = {name: part for name, part in schema.items() if name != "ref"} | {"strict": False}
+    return dict(core_schema.no_info_before_validator_function(as_written, inner, ref=schema.get("ref")))
+
+
 def _foreign_schema(cls: type, foreign: ForeignType) -> Schema:
     def load(value: Any) -> Any:
         try:
-            return value if isinstance(value, cls) else foreign.load(to_json(value))
+            return value if isinstance(value, cls) else foreign.load(with_written_numbers(to_json(value)))
         except Exception as error:  # pydantic reports only a `ValueError` as wrong input
             raise ValueError(f"not a valid {cls.__name__}: {error}") from error
 
