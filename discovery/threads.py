@@ -17,6 +17,9 @@ from ringcast.system.forks import close_inherited_loop
 
 __all__ = ["LoopThread", "TickThread"]
 
+STOP_SECONDS = 1.0
+"""How long `TickThread.stop` waits for a call that is under way."""
+
 
 class LoopThread:
     """A thread that runs one coroutine to completion on its own event loop.
@@ -92,8 +95,14 @@ class TickThread:
         self._thread.start()
 
     def stop(self) -> None:
-        """Ask the thread to stop, without waiting for it."""
+        """Stop the thread, and wait briefly for it.
+
+        Python never frees what a daemon thread still holds at the exit. Through a node, that includes the globals of
+        the application's modules, whose files would not be flushed.
+        """
         self._stop.set()
+        if self._thread.is_alive() and self._thread is not threading.current_thread():
+            self._thread.join(STOP_SECONDS)
 
     def _run(self) -> None:
         while not self._stop.wait(self._seconds) and self._tick():

@@ -14,9 +14,10 @@ __all__ = ["run"]
 def run(main: Any) -> Any:
     """Run a coroutine and return its result, using uvloop if it is installed: ``ringcast.run(main())``.
 
-    Existing objects, such as imported modules, are first excluded from garbage collection with `gc.freeze`. Scanning
-    them blocks the loop for tens of milliseconds, and large messages can trigger that scan repeatedly. Full collections
-    that take long are spaced out, unless the program sets its own thresholds with `gc.set_threshold`.
+    Existing objects, such as imported modules, are first excluded from garbage collection with `gc.freeze`, until the
+    process ends. Scanning them blocks the loop for tens of milliseconds, and large messages can trigger that scan
+    repeatedly. Full collections that take long are spaced out, unless the program sets its own thresholds with
+    `gc.set_threshold`.
     """
     exempt_existing_objects()
     with paced_collections():

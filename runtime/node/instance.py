@@ -24,6 +24,7 @@ from ringcast._timing.cancellation import shielded
 from ringcast._timing.clock import real_time
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import NOT_SENT, ConfigError, NodeStopped, StoreError
+from ringcast.interpreter.memory import finalize_exempt_objects_at_exit
 from ringcast.logger import get_logger
 from ringcast.security.channels import CLIENTS, CONTROL, LINKS
 from ringcast.system.accepting import accepting_in_turns
@@ -221,6 +222,7 @@ class NodeInstance:
         self._loop_changes.enter_context(accepting_in_turns())
         self._loop_changes.enter_context(keeping_lines(self.id, self._host.recent_log))
         watch_records()
+        finalize_exempt_objects_at_exit()  # The manual advises applications to call `gc.freeze`.
         self.parts.bind(self.loop)
         for warning in start_warnings(self.options):
             self.log.warning(warning)

@@ -19,7 +19,9 @@ import os
 import pickle
 import sys
 import threading
+import weakref
 from collections import deque
+from collections.abc import Callable
 from typing import Any, NamedTuple, cast
 
 from ringcast._timing.clock import monotonic
@@ -95,6 +97,15 @@ def work(parent: Parent) -> None:
     """Be a worker until the node closes the data socket."""
     WorkerMain.is_this_process = True
     WorkerMain(parent).serve()
+
+
+def _call_if_alive(method: weakref.WeakMethod[Callable[[], None]]) -> None:
+    """Call a method from a daemon thread that outlives the worker.
+
+    Python never frees what such a thread holds. That would include the globals of tasks, with their unflushed files.
+    """
+    if (alive := method()) is not None:
+        alive()
 
 
 class WorkerMain:
@@ -173,7 +184,7 @@ class WorkerMain:
         self._parent.redirect()
         keep_streams_open()
         self._log_handler.send_notes()
-        self._parent.listen(self._report, self._on_interrupt)
+        self._parent.listen(functools.partial(_call_if_alive, weakref.WeakMethod(self._report)), self._on_interrupt)
 
     def _receive(self) -> Any:
         length = int.from_bytes(self._input.read(LENGTH_BYTES))
