@@ -1,7 +1,9 @@
-"""cloudpickle's pickler, extended to annotations that cannot be evaluated.
+"""cloudpickle's pickler, extended to lazy imports, and to annotations that cannot be evaluated.
 
 An annotation may name a type that is imported only for type checkers. cloudpickle evaluates the annotations of
 every function that it sends by value, and would raise `NameError`. This pickler sends them as strings.
+
+A global that a ``lazy import`` has bound stays lazy on both sides.
 
 Import this module lazily: cloudpickle is slow to import.
 """
@@ -20,6 +22,7 @@ from typing import Any, cast
 
 import cloudpickle
 
+from ringcast.interpreter.lazy_imports import new_placeholder, target_of
 from ringcast.legacy.class_paths import FORMER_MODULES
 
 from .naming import import_class, released_name
@@ -38,7 +41,7 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles functions and classes by value if other processes cannot import them."""
 
     def reducer_override(self, obj: object) -> Any:
-        """Reduce `obj` as cloudpickle does, except for moved ringcast classes and unresolved annotations."""
+        """Reduce `obj` as cloudpickle does, except for moved classes, lazy imports and unresolved annotations."""
         if isinstance(obj, type) and (name := released_name(obj)):
             return import_class, (name,)  # every release has this function, and resolves this name
         if isinstance(obj, FunctionType) and obj.__module__ in FORMER_MODULES:
@@ -46,6 +49,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         reduce = cast("Any", super()).reducer_override
         if type(obj) is ForwardRef:  # as in a dataclass field; it refers to all globals of its module
             return ForwardRef, (obj.__forward_arg__,)
+        if (target := target_of(obj)) is not None:
+            return new_placeholder, tuple(target)
         if isinstance(obj, FunctionType):
             try:
                 return reduce(obj)

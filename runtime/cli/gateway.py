@@ -14,6 +14,7 @@ from uuid import UUID
 import click
 
 from ringcast.errors import ConfigError, RingcastError
+from ringcast.interpreter.lazy_imports import resolved, target_of
 from ringcast.security.generated_secrets import DEFAULT_CLUSTER, existing_secrets
 
 from ...actors.actor import Actor, actor_type
@@ -215,8 +216,16 @@ def _classes(given: str) -> list[type[Actor]]:
     if ":" in given:
         return [imported(given)]
     import_modules([given])
-    classes = [one for one in vars(sys.modules[given]).values() if isinstance(one, type) and issubclass(one, Actor)]
+    values = [_imported_if_from(given, value) for value in list(vars(sys.modules[given]).values())]
+    classes = [one for one in values if isinstance(one, type) and issubclass(one, Actor)]
     return [cls for cls in classes if f"{cls.__module__}.".startswith(f"{given}.") and not actor_type(cls).required]
+
+
+def _imported_if_from(package: str, value: object) -> object:
+    """Return what a ``lazy from`` of one of a package's own modules stands for, and any other value as it is."""
+    target = target_of(value)
+    is_own = target is not None and target.attribute is not None and f"{target.module}.".startswith(f"{package}.")
+    return resolved(value) if is_own else value
 
 
 def _key_type(given: str, classes: Sequence[type[Actor]]) -> tuple[type[Actor], type]:

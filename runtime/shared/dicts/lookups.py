@@ -19,6 +19,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from ringcast.interpreter.code_objects import names_in
+from ringcast.interpreter.lazy_imports import LAZY_IMPORT
 
 _CONTAINERS = frozenset({dict, list, tuple})
 _LOOKUPS = frozenset({"get", "pop"})
@@ -77,7 +78,7 @@ def _names_if_self_contained(fn: object, arguments: list[Any]) -> tuple[str, ...
             reached.append(fn.__globals__[name])
         elif name not in _FUNCTIONS and (name not in _METHODS or name in vars(builtins)):
             return None
-    has_code = any(callable(one) or inspect.ismodule(one) for one in _parts_of(reached))
+    has_code = any(callable(one) or inspect.ismodule(one) or type(one) is LAZY_IMPORT for one in _parts_of(reached))
     return None if has_code else names
 
 

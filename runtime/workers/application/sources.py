@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 from ringcast._timing.clock import monotonic
 from ringcast.interpreter.instructions import imports_in
+from ringcast.interpreter.lazy_imports import target_of
 
 from ....actors.naming import MAIN_MODULES
 from .importer import LOCAL, Sent
@@ -91,6 +92,12 @@ def is_sourceless(name: object) -> bool:
 def note_imports(code: CodeType) -> None:
     """Add the modules that some code imports to `wanted`."""
     wanted.update(imports_in(code))
+
+
+def note_lazy_import(value: object) -> None:
+    """If a value is what a ``lazy import`` has bound, add its module to `wanted`."""
+    if (target := target_of(value)) is not None:
+        wanted.add(target.module if target.attribute is None else f"{target.module}.{target.attribute}")
 
 
 class Sources:

@@ -14,6 +14,7 @@ from typing import Any, cast
 import cloudpickle
 
 from ringcast.interpreter.code_objects import checksum_of, names_in
+from ringcast.interpreter.lazy_imports import LAZY_IMPORT, new_placeholder, submodules_within_reach, target_of
 from ringcast.legacy.class_paths import FORMER_MODULES
 
 from ....actors.naming import MAIN_MODULES
@@ -22,7 +23,7 @@ from ..application.sources import is_sourceless
 from ..callables import unwrapped
 from ..payloads import NUMBERS
 
-_CONSTANT_TYPES = NUMBERS | {str, bytes, ModuleType}
+_CONSTANT_TYPES = NUMBERS | {str, bytes, ModuleType, LAZY_IMPORT}
 
 
 def captured(fn: Any) -> list[object] | None:
@@ -63,6 +64,34 @@ def reduce_sourceless(pickler: Any, value: Any) -> Any:
             return library._dynamic_class_reduce(value)
         return pickler._dynamic_function_reduce(value)
     return None
+
+
+def add_lazy_submodules(fn: FunctionType, reduced: tuple[Any, ...]) -> None:
+    """Have the worker repeat each ``lazy import a.b`` that a function needs. Its globals show only ``a``."""
+    if LAZY_IMPORT is None:
+        return
+    # cloudpickle's reduction is (make, arguments, (attributes, slots), ...). It loads the submodules and drops them.
+    slots = reduced[2][1]
+    for value in slots["__globals__"].values():
+        if (target := target_of(value)) is not None:
+            package = f"{target.module}.{target.attribute}" if target.attribute else target.module.partition(".")[0]
+        elif type(value) is ModuleType:
+            package = value.__name__
+        else:
+            continue
+        # For a module, cloudpickle itself adds those that are imported.
+        submodules = submodules_within_reach(package, names_in(fn.__code__), with_imported=target is not None)
+        slots["_cloudpickle_submodules"] += map(_LazySubmodule, submodules)
+
+
+class _LazySubmodule:
+    """Makes a ``lazy import`` of a module when it is unpickled."""
+
+    def __init__(self, name: str) -> None:
+        self._name = name
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return new_placeholder, (self._name, None)
 
 
 def _is_importable(value: object) -> bool:

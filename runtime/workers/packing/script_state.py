@@ -23,6 +23,8 @@ from functools import partial
 from types import CellType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, cast
 
+from ringcast.interpreter.lazy_imports import target_of
+
 from ....actors.pickler import ByValuePickler
 from ....actors.process_wide import reduce_process_wide
 from ...codec.tables import reduce_table
@@ -88,6 +90,8 @@ class Stamper:
     def _stamp(self, value: object) -> Stamp:
         if type(value) is ModuleType:
             return value.__name__.encode()
+        if (target := target_of(value)) is not None and target.attribute is None:
+            return target.module.partition(".")[0].encode()  # Its first use in the script changes nothing for workers.
         if _is_stateless_function(value):
             fn = cast("FunctionType", value)
             if is_script(fn.__globals__.get("__name__")):

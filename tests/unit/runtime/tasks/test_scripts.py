@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -41,6 +44,36 @@ def test_a_model_is_loaded_once_until_the_script_changes(pool: Executor, cache: 
     assert changed[0] == "b"
     exec("def read(): return 'redefined'", names)
     assert pool.submit(names["explain"]).result() == "redefined"
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="lazy imports are new in Python 3.15")
+@pytest.mark.parametrize(
+    ("imports", "expression"),
+    [
+        ("lazy import shapes", "shapes.ONE"),
+        ("__lazy_modules__ = ['shapes']\nimport shapes", "shapes.ONE"),
+        ("lazy from shapes.square import ONE as N", "N"),
+        ("lazy import shapes.square as square", "square.ONE"),
+        ("lazy import shapes.square\nlazy import shapes.circle", "shapes.square.ONE * shapes.circle.ONE"),
+        ("lazy import shapes.square\nshapes.ONE", "shapes.square.ONE"),
+        ("lazy import shapes, no_such_module", "shapes.ONE or no_such_module.ONE"),
+    ],
+)
+def test_a_lazy_import_is_made_by_the_worker_alone(
+    pool: Executor, imports: str, expression: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    package = f"shapes_{os.urandom(4).hex()}"
+    (tmp_path / package).mkdir()
+    for name in ("__init__", "square", "circle"):
+        (tmp_path / package / f"{name}.py").write_text("ONE = 1")
+    monkeypatch.syspath_prepend(tmp_path)
+    text = f"{imports}\ndef work(): return {expression}\nclass Worker:\n  def __call__(self): return {expression}"
+    names = script(text.replace("shapes", package))
+    try:
+        assert [pool.submit(work).result() for work in (names["work"], names["work"], names["Worker"]())] == [1, 1, 1]
+        assert [name for name in sys.modules if package in name] == ([package] if "\nshapes" in imports else [])
+    finally:
+        sys.modules.pop(package, None)
 
 
 def test_changes_that_look_alike_are_noticed(pool: Executor) -> None:
@@ -126,3 +159,36 @@ def work(point):
     names = script(text)
     for x in (1, 2):
         assert pool.submit(names["work"], names["Point"](x)).result() == [names["Point"](2 * x)]
+
+
+LAZY_SCRIPT = """
+import sys
+import ringcast
+lazy import colorsys
+lazy from wave import Error
+
+class Lamp:
+    def brightness(self): return colorsys.rgb_to_hsv(3, 0, 0)[2]
+
+class Room(ringcast.Actor):
+    async def look(self): return await (await self.context.isolate(Lamp)).call(Lamp.brightness)
+
+@ringcast.job(name="lazy.listen")
+def listen(): return Error.__name__
+
+async def main():
+    async with ringcast.Node(discovery=[], store="memory:") as node:
+        print(await node.ref(Room, 1).look(), await (await node.enqueue(listen)).result())
+    print({"colorsys", "wave"} & sys.modules.keys())
+
+ringcast.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="lazy imports are new in Python 3.15")
+def test_a_job_and_an_isolated_object_can_use_a_lazy_import(tmp_path: Path) -> None:
+    (tmp_path / "room.py").write_text(LAZY_SCRIPT)
+    environment = os.environ | {"HOME": str(tmp_path), "XDG_DATA_HOME": str(tmp_path), "RINGCAST_LOG": "error"}
+    printed = subprocess.check_output([sys.executable, "room.py"], cwd=tmp_path, env=environment, text=True)
+    assert printed == "3 Error\nset()\n"
