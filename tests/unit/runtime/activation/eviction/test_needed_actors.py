@@ -104,6 +104,12 @@ def plain(index: Any) -> None:
     events.append(ingest(index))
 
 
+@job(name="needed.late", placement=DISK)
+def late(index: Any) -> None:
+    time.sleep(3)
+    events.append(ingest(index))
+
+
 @job(name="needed.waiting", placement=DISK)
 async def waiting() -> None:
     await asyncio.sleep(3)
@@ -186,6 +192,40 @@ async def test_a_running_job_keeps_its_actor(kind: str, others: int) -> None:
         await asyncio.sleep(1)
         assert await seconds_to_leave(c) < 6
         assert events == ["began", "first", 2, "second", "third"]
+
+
+@pytest.mark.parametrize("kind", ["pinned key", "stored key"])
+@simulated
+async def test_a_pinned_key_starts_for_a_job_that_first_calls_it_during_the_drain(kind: str) -> None:
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 2)
+
+        async def begin(node: Node) -> None:
+            await node.enqueue(late, await start_index(node, kind))
+
+        await c.node(0).run(begin)
+        await asyncio.sleep(1)
+        assert await seconds_to_leave(c) < 8
+        assert events == ["began", "first", 2, "second", "third"]
+
+
+@simulated
+async def test_no_key_starts_on_a_leaving_node_while_another_of_its_hosts_is_leaving_too() -> None:
+    async def add(node: Node) -> None:
+        with pytest.raises(CallError, match="no member of the cluster hosts"):
+            await node.ref(DiskIndex, 1).add()
+
+    async with cluster(0, hosts=[__name__]) as c:
+        await start_machines(c, 3)
+        second = await c.add(labels={"disk": "yes"})
+        await c.settled()
+        for _ in range(8):
+            await c.enqueue(waiting)
+        await asyncio.sleep(0.5)
+        leaving = asyncio.gather(c.leave(0), c.leave(second))
+        await asyncio.sleep(1)
+        await c.node(0).run(add)
+        await leaving
 
 
 @simulated
