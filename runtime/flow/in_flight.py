@@ -30,6 +30,8 @@ from typing import Final
 
 from ringcast._timing.clock import monotonic
 
+from .wakeup import Signal
+
 LIGHT: Final = 1024
 """Bytes charged for each message of a small batch: the overhead of its objects, whatever its content."""
 
@@ -97,6 +99,9 @@ class PeerAccount:
         """The monotonic time at which the peer's latest hold has ended."""
         self.is_refusing = False
         """Whether the peer's new messages are refused."""
+        self.is_behind = False
+        """Whether so many replies wait for the peer that its asks must not start; see `transport.unread_replies`."""
+        self._caught_up: Signal | None = None
         self.next_look = 0
         """The value of `waiting` above which the limits are checked again."""
         self._at_hold = 0
@@ -171,8 +176,21 @@ class PeerAccount:
         self.released_at = monotonic()
         self._hold(False)
 
+    def set_behind(self, is_behind: bool) -> None:
+        """Have the peer's asks wait, or let them start again."""
+        self.is_behind = is_behind
+        if not is_behind and self._caught_up is not None:
+            self._caught_up()
+
+    async def wait_while_behind(self, until: float) -> None:
+        """Return when the peer has caught up, or at the monotonic time `until`. Waiters wake in their order."""
+        if self._caught_up is None:
+            self._caught_up = Signal()
+        await self._caught_up.wait(until)
+
     def reset(self) -> None:
         """Clear the hold and announcements when a connection opens or closes. Queued messages still count."""
+        self.set_behind(False)
         self.coming = 0
         self.is_held = self.is_refusing = False
         # Avoid summing all accounts for an idle peer's first message: there may be a thousand such peers.

@@ -30,7 +30,7 @@ class PeerLimits:
         message_bytes: Maximum size of a large message.
         in_flight_bytes: Limit on the peer's queued messages and announced large messages. Above it the peer is asked to
             hold back (see `flow.in_flight`).
-        unsent_bytes: Limit on replies that the peer has not read. Above it the connection is closed.
+        unsent_bytes: Limit on replies that the peer has not read. See `unread_replies`.
         half_frame_timeout: Seconds that the peer may stall within a frame or large message before it is disconnected.
     """
 

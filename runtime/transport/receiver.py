@@ -46,6 +46,9 @@ class Receiver(Protocol):
     def hold_back(self, holder: str, held: bool) -> None:
         """Start or stop holding back new messages on behalf of `holder`."""
 
+    def fall_behind(self, is_behind: bool) -> None:
+        """Note that more replies than the limit wait for the peer, or that it has caught up."""
+
     def may_write(self) -> bool:
         """Return whether the node's lease allows sending now."""
         ...

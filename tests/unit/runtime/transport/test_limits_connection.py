@@ -378,7 +378,7 @@ async def test_a_slow_or_idle_peer_is_not_disconnected(monkeypatch: pytest.Monke
 
 @pytest.mark.parametrize("size", [50_000, 1_000_000], ids=["small", "large"])
 async def test_a_peer_that_does_not_read_is_cut_off(size: int) -> None:
-    async with a_place(LOCAL, unsent_bytes=4 << 20) as place, rogue(place.node) as peer:
+    async with a_place(LOCAL, unsent_bytes=4 << 20, half_frame_timeout=1) as place, rogue(place.node) as peer:
         peer.define()
         await asyncio.sleep(0.05)
         peer.writer.transport.pause_reading()  # type: ignore[attr-defined]
