@@ -120,18 +120,19 @@ def is_durability_required() -> bool:
 def why_lossy(info: Mapping[str, str]) -> str:
     """Return how a server is known to lose more than its last second of saves and what to do, or an empty string."""
     harms: list[str] = []
-    commands: list[str] = []
+    settings: list[str] = []
     if info.get("appendonly") == "no" and info.get("loading", "0") == "0":  # A loading server always says no.
         harms.append("loses every save since its last snapshot in a crash (appendonly no)")
-        commands.append("CONFIG SET appendonly yes")
+        settings.append("appendonly yes")
     policy = info.get("maxmemory-policy", "")
     if policy.startswith("volatile-") and info.get("maxmemory", "0") != "0":
         harms.append(f"evicts stored replies, so that a retried call runs twice (maxmemory-policy {policy})")
-        commands.append("CONFIG SET maxmemory-policy noeviction")
+        settings.append("maxmemory-policy noeviction")
     if not harms:
         return ""
     return (
-        f"{', and '.join(harms)}: run {', '.join(commands)} and CONFIG REWRITE on it, or use postgresql://. "
+        f"{', and '.join(harms)}: set {' and '.join(f'`{one}`' for one in settings)} in its redis.conf, or in your "
+        "provider's settings for a hosted server. If the provider does not offer that, use postgresql://. "
         "To accept such losses, set RINGCAST_STORE_DURABLE=no"
     )
 

@@ -35,7 +35,7 @@ from ringcast.system.files import read_at
 
 from ..interfaces import Write, Written
 from .errors import advice
-from .location import FileChanged, FileGuard, LogLost
+from .location import FileChanged, FileGuard, LogLost, create_privately
 from .mark import is_mark_cleared, mark, why_incomplete
 from .operations import TABLES, Answer, SQLiteOperation, guard_floor, write_row
 
@@ -53,6 +53,9 @@ SHORT_LOG = 700
 
 SPILL = 8000
 """WAL size in pages at which SQLite checkpoints by itself, during a commit and without marking the file."""
+
+LOG_BYTES_KEPT = 8 << 20
+"""The size to which a WAL is cut when it restarts. It grows beyond that while another process has a long read open."""
 
 _LOG_HEADER = struct.Struct(">8xI4x8s8x")
 _FRAME_HEADER = 24
@@ -105,6 +108,8 @@ class SQLiteFile:
             with _opening:
                 if why := why_incomplete(self.path):
                     raise self.refusal(why)
+                if str(self._named) != ":memory:":
+                    create_privately(self.path)
                 self._connection = self._opened()
         except (sqlite3.Error, OSError) as error:
             raise self.refusal(f"cannot be opened: {advice(error, self.path)}") from error
@@ -123,6 +128,7 @@ class SQLiteFile:
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute("PRAGMA fullfsync = ON")  # on macOS a plain fsync does not reach the disk
             connection.execute(f"PRAGMA wal_autocheckpoint = {SPILL}")
+            connection.execute(f"PRAGMA journal_size_limit = {LOG_BYTES_KEPT}")
             self._retry_busy(lambda: connection.execute("BEGIN IMMEDIATE"))
             for table in TABLES:
                 connection.execute(table)

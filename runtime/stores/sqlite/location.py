@@ -7,6 +7,7 @@ changed, the marks in the header decide (`mark`).
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sqlite3
 from pathlib import Path
@@ -15,7 +16,7 @@ from ringcast._timing.clock import monotonic
 
 from .mark import is_same_file
 
-__all__ = ["FileChanged", "FileGuard", "LogLost"]
+__all__ = ["FileChanged", "FileGuard", "LogLost", "create_privately"]
 
 CHECK_INTERVAL = 1.0
 """Seconds between checks that the WAL still exists."""
@@ -24,6 +25,14 @@ _ADVICE = (
     "while this node has it open, so nothing more is written. Stop all nodes that use it, put the right file in "
     "place, without another file's -wal and -shm, and start them again"
 )
+
+
+def create_privately(path: Path) -> None:
+    """Create an empty file that only its owner can read, unless there is one. SQLite's side files get the same mode."""
+    # An existing file must not be opened here, since closing it would release this process's locks on it. SQLite
+    # reports any other error.
+    with contextlib.suppress(OSError):
+        os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
 
 
 class FileChanged(Exception):

@@ -192,8 +192,8 @@ async def test_a_lesser_risk_is_a_warning(start: Start, settings: dict[str, str]
 @pytest.mark.parametrize(
     ("settings", "remedy"),
     [
-        ({"appendonly": "no"}, "CONFIG SET appendonly yes"),
-        ({"maxmemory": "64mb", "maxmemory_policy": "volatile-lru"}, "CONFIG SET maxmemory-policy noeviction"),
+        ({"appendonly": "no"}, "set `appendonly yes` in its redis.conf, or in your provider's settings"),
+        ({"maxmemory": "64mb", "maxmemory_policy": "volatile-lru"}, "set `maxmemory-policy noeviction` in"),
     ],
 )
 async def test_a_server_that_loses_saves_is_refused_unless_that_is_accepted(

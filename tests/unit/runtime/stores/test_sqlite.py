@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 import signal
@@ -13,13 +14,15 @@ from pathlib import Path
 
 import pytest
 
+from ringcast import Node
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.runtime.stores import Claim, Outcome, Write, Written
 from ringcast.runtime.stores.interfaces import COMMITTED
-from ringcast.runtime.stores.sqlite.file import CHECKPOINT
+from ringcast.runtime.stores.sqlite.file import CHECKPOINT, LOG_BYTES_KEPT
 from ringcast.runtime.stores.sqlite.store import SQLiteStore
 from tests.faults.chaos.writes import BLOCK, cut, numbers_in, on_disk, power_cuts, torn
 from tests.faults.chaos.writes import numbered as write
+from tests.unit.runtime.cli.beside_nodes import invoke
 
 CUTS = 1000
 """Total number of power cuts across the three kinds."""
@@ -39,6 +42,54 @@ async def test_the_file_is_synced_at_each_commit(tmp_path: Path) -> None:
         lambda found: [found.execute(f"PRAGMA {name}").fetchone()[0] for name in ("journal_mode", "synchronous")],
     )
     assert pragmas == ["wal", 2]
+    await store.close()
+
+
+def modes_in(folder: Path) -> dict[str, int]:
+    return {path.name: path.stat().st_mode & 0o777 for path in folder.iterdir()}
+
+
+async def test_only_its_owner_can_read_a_new_store(tmp_path: Path) -> None:
+    umask = os.umask(0o022)
+    try:
+        async with Node(store=f"sqlite:///{tmp_path}/lab.db", discovery=[]) as node:
+            await node.queue("files", str, durable=True).put("tea.wav")
+            modes = modes_in(tmp_path)
+        await invoke("store", "copy", f"sqlite:///{tmp_path}/lab.db", f"sqlite:///{tmp_path}/copy.db")
+    finally:
+        os.umask(umask)
+    modes |= modes_in(tmp_path)
+    assert {"copy.db", "lab.db", "lab.db-wal", "lab.db-shm"} <= modes.keys()
+    assert modes == dict.fromkeys(modes, 0o600)
+
+
+async def test_an_existing_file_keeps_its_permissions(tmp_path: Path) -> None:
+    path = tmp_path / "state.db"
+    path.touch()
+    path.chmod(0o660)
+    store = SQLiteStore(path)
+    await store.open()
+    await store.close()
+    assert path.stat().st_mode & 0o777 == 0o660
+
+
+async def test_a_log_that_has_grown_during_a_long_read_shrinks_again(tmp_path: Path) -> None:
+    store = SQLiteStore(tmp_path / "state.db")
+    await store.open()
+    log = tmp_path / "state.db-wal"
+
+    async def save(count: int) -> None:
+        for _ in range(count):
+            row = Write("row", await claim(store, "row"), os.urandom(16), 1, os.urandom(2 << 20))
+            assert (await store.write(row)).outcome is Outcome.COMMITTED
+
+    with contextlib.closing(sqlite3.connect(tmp_path / "state.db", isolation_level=None)) as reader:
+        reader.execute("BEGIN")
+        reader.execute("SELECT * FROM ringcast_store").fetchall()
+        await save(6)
+        assert log.stat().st_size > LOG_BYTES_KEPT
+    await save(4)
+    assert log.stat().st_size <= LOG_BYTES_KEPT
     await store.close()
 
 
