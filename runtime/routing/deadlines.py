@@ -70,6 +70,7 @@ class DeadlineSweeper:
 
     Attributes:
         is_scheduled: Whether a sweep is scheduled or under way. Whoever adds a call must `schedule` one otherwise.
+        put_off: May move the deadline of a call that is about to expire, and returns whether it has.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -96,6 +97,7 @@ class DeadlineSweeper:
             lease_watch: Explains a timeout while the node has no lease.
         """
         self.is_scheduled = False
+        self.put_off: Callable[[OutstandingCall], bool] = lambda call: False
         self._node_id = node_id
         self._calls = calls
         self._lease_watch = lease_watch
@@ -176,7 +178,7 @@ class DeadlineSweeper:
         while calls:
             due_soon = [call for call in calls[:SCAN_BATCH] if call.deadline <= soon]
             del calls[:SCAN_BATCH]
-            due = [call for call in due_soon if call.deadline <= now]
+            due = [call for call in due_soon if call.deadline <= now and not self.put_off(call)]
             expired += due
             slow += [call for call in due if call.route.link is not None]
             # A slow call only starts its route's load estimate, so routes that have one are skipped.

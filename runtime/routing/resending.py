@@ -17,6 +17,7 @@ import msgpack
 from ringcast.errors import MAYBE_EXECUTED, Unreachable
 
 from ...actors.messages import TIMEOUT_MAX
+from ...actors.patience import AUTOMATIC_KEY
 from ..links.calls import OutboundMessage, OutstandingCall, PeerProcess, is_application_class
 from ..transport.frames import CALL, FOR_CLIENT, REQUEST, REQUEST_X, TELL, TELL_X
 from ..transport.turn_effects import outline
@@ -56,7 +57,8 @@ def may_run_again(call: OutstandingCall) -> bool:
     if frame_type != REQUEST_X:
         return False
     *_, idempotency_key = options
-    return idempotency_key is not None
+    # The program has not asked for repetitions of a call with an automatic key, so a lost connection is no reason.
+    return idempotency_key is not None and not idempotency_key.startswith(AUTOMATIC_KEY)
 
 
 def _limits_lost_nodes(outbound: OutboundMessage) -> bool:

@@ -23,6 +23,7 @@ from ringcast._error_phrases import KEY_REUSED
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, WrongArguments
 
+from ....actors.patience import AUTOMATIC_KEY
 from ....actors.turn import STEP_ASK
 from .envelope import ClientReplyTarget, Envelope, ReplyTarget, Sealer
 from .retried_arguments import is_retry
@@ -112,6 +113,14 @@ def callers_of(envelope: Envelope) -> list[tuple[ReplyTarget, int]]:
     if isinstance(reply_to, IdempotentCall):
         return reply_to.waiting()
     return [] if reply_to is None else [(reply_to, envelope.number)]
+
+
+def automatic_call_of(cache: ReplyCache, reply_to: ReplyTarget, number: int) -> IdempotentCall | None:
+    """Return the call with an automatic key for which only this caller waits, if there is one."""
+    for (_, key), call in cache.items():
+        if key.startswith(AUTOMATIC_KEY) and call.waiting() == [(reply_to, number)]:
+            return call
+    return None
 
 
 def is_step_ask(envelope: Envelope) -> bool:
@@ -247,6 +256,8 @@ class IdempotentCall:
                 value = _SealedReply(first.seals.seal(value))
                 self._value = value
                 _client_replies_of(first).add(self, len(value) + _ENTRY_OVERHEAD)
+            elif self.key.startswith(AUTOMATIC_KEY):  # Hardly any is repeated, and the store has what that needs.
+                self.forget()
             else:
                 self._value = self._copy(value)
         except CodecError:

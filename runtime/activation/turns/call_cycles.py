@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, CallCycle
 
+from ....actors.patience import PATIENT_CALL
 from ....actors.ref import display
 from ....actors.turn import STEP_ASK
 from ..messages.envelope import Envelope
@@ -54,8 +55,8 @@ def _is_waiting_turn(cell: Cell, class_name: str, key: object, epoch: int, turn:
 def _cycle_error(cell: Cell, envelope: Envelope) -> CallCycle:
     """Return the error that shows the actors of the cycle, and says how to break it."""
     method = envelope.message.name
-    # An entry with `STEP_ASK` describes a workflow's step, and names no actor.
-    callers = [display(class_name, key) for class_name, key, _, _ in envelope.chain if class_name != STEP_ASK]
+    nameless = STEP_ASK, PATIENT_CALL  # Such entries describe the call, and name no actor.
+    callers = [display(class_name, key) for class_name, key, _, _ in envelope.chain if class_name not in nameless]
     path = " -> ".join([*callers, cell.name])
     remedy = "use context.send()" if cell.actor_class.is_durable else "mark the handler @handler(reentrant=True)"
     what = (

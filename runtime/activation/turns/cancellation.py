@@ -16,6 +16,7 @@ from ....actors.messages import Message
 from ...flow.refusals import mailbox_full
 from ..messages.call_errors import describe_wait, report_cancelled_by_actor, timed_out
 from ..messages.envelope import Envelope, ReplyTarget, key_of
+from ..messages.idempotency import automatic_call_of
 from ..messages.mailbox import uncharge
 
 if TYPE_CHECKING:
@@ -60,6 +61,13 @@ def cancel_call(cell: Cell, reply_to: ReplyTarget, number: int, *, expired: bool
         side_turn = cell.side[turn]
         _cancel_running(cell, side_turn.envelope, turn, side_turn.task, side_turn.since, expired=expired)
         return True
+
+    # A call with an automatic key has another reply target here. Unlike the program's keys, it has no other callers.
+    if cell.remembered and (keyed := automatic_call_of(cell.remembered, reply_to, number)) is not None:
+        was_found = cancel_call(cell, keyed, number, expired=expired)
+        if was_found and (cell.current is None or cell.current.reply_to is not keyed):
+            keyed.forget()
+        return was_found
     return False
 
 

@@ -10,14 +10,20 @@ the handler running again. A stored reply is a list:
 If the call is a step of a workflow, the reply is also saved as a *receipt*: an item of the row that stays for as long
 as the workflow needs it (`step_receipts`). The handler of a step with ``once=True`` must not run again after it was cut
 off. The reply target of a keyed call has its idempotency key.
+
+An *automatic* key is one that the program has not asked for (`patient_calls`), so it must not make a call fail or
+write. Its reply is stored only with a write that the turn makes anyway. If the reply is large or cannot be stored, or
+if the handler has only saved a part of its work, an error is stored in its place.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import CodecError, MailboxFull, WrongArguments
+from ringcast.errors import EXECUTED, CallError, CodecError, MailboxFull, WrongArguments
 
+from ....actors.patience import AUTOMATIC_KEY
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import OTHER_ARGUMENTS, REPLY_TTL, IdempotentCall, is_step_ask
 from ...activation.messages.retried_arguments import is_retry
@@ -25,11 +31,14 @@ from ...stores import Reply
 from ..rows.row_names import reply_key
 from . import recent_replies
 from .step_receipts import StepAsk, lift_deadline, receipt_item, reply_in_receipt, stage_receipt
-from .stored_errors import mark_final, rebuild_error
+from .stored_errors import mark_final, rebuild_error, stored_error
 from .transaction import transact
 
 if TYPE_CHECKING:
     from .cell import TransactionalCell
+
+AUTOMATIC_REPLY_BYTES_MAX = 64 << 10
+"""The largest reply that is stored under an automatic key."""
 
 
 async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> Any:
@@ -70,11 +79,46 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
         if found is not None:
             return found[0]
     require_room_for_reply(cell, key, envelope)
+    if reply_to.key.startswith(AUTOMATIC_KEY):
+        return await transact(cell, _run_with_automatic_key(cell, reply_to, envelope), envelope)
     if step is not None:
         # A step only asks again after a timeout, so the handler's own calls must not inherit the default deadline.
         lift_deadline(envelope, step)
     handling = run_at_most_once(step) if step is not None and step.once else cell.invoke(envelope)
     return await transact(cell, handling, envelope, encode_reply)
+
+
+async def _run_with_automatic_key(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> Any:
+    """Run a handler, and give its transaction the reply for each write that it may make."""
+    transaction = cell.transaction
+    assert transaction is not None
+    method = envelope.message.name
+    key = reply_key(method, reply_to.key)
+
+    def lost_reply() -> Reply:
+        what = (
+            f"{cell.name}.{method} has taken effect, at least in part, but its reply was lost while the machine with "
+            "the store was away: check the actor's state before you call it again"
+        )
+        error = cell.error(CallError, envelope.message, what, EXECUTED)
+        stored = stored_error(error, cell.host.node_id, cell.store.codec, AUTOMATIC_REPLY_BYTES_MAX)
+        return _new_reply(cell, key, [reply_to.arguments, None, stored, None], REPLY_TTL)
+
+    def reply_of(value: object) -> Reply:
+        try:
+            reply = _new_reply(cell, key, [reply_to.arguments, value], REPLY_TTL)
+        except CodecError:
+            return lost_reply()
+        return reply if len(reply.reply) <= AUTOMATIC_REPLY_BYTES_MAX else lost_reply()
+
+    transaction.replies_if_written = (lost_reply,)  # for an early save
+    result = await cell.invoke(envelope)
+    if transaction.has_saved:  # The error must be replaced, even if nothing else has changed since.
+        transaction.replies_if_written = ()
+        transaction.replies += (reply_of(result),)
+    else:
+        transaction.replies_if_written = (partial(reply_of, result),)
+    return result
 
 
 def require_room_for_reply(cell: TransactionalCell, key: str, envelope: Envelope) -> None:

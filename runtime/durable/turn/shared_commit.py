@@ -18,6 +18,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Generator
 from contextvars import Context, copy_context
+from functools import partial
 from itertools import islice, takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -273,6 +274,8 @@ class SharedCommit:
                 return False
 
         # Merge it into the combined transaction.
+        if turn.replies_if_written:  # They are made now, because a later turn may change this one's result.
+            turn.replies_if_written = tuple(partial(_as_it_is, make()) for make in turn.replies_if_written)
         for participant in cell.participants:
             participant.prepare()
         combined = self.combined
@@ -283,6 +286,7 @@ class SharedCommit:
         else:
             combined.items += turn.items
             combined.replies += turn.replies
+            combined.replies_if_written += turn.replies_if_written
             for effect, undo in turn.effects or ():
                 combined.defer(effect, undo)
         combined.has_changed |= has_changed
@@ -439,6 +443,10 @@ class SharedCommit:
             yield
         finally:
             actor.state = live_state
+
+
+def _as_it_is[T](value: T) -> T:
+    return value
 
 
 async def _no_handler() -> None:

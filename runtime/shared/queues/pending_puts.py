@@ -31,6 +31,7 @@ class PendingPut:
         arrival_order: Increases with each put on this node.
         stored: The future on which the caller waits.
         started_at: The monotonic time at which the caller began to wait.
+        is_patient: Whether the caller waits for as long as the member that lends the store is away.
         unanswered_sends: The number of unanswered requests that may have stored it. At 0, it is certainly not stored.
     """
 
@@ -39,6 +40,7 @@ class PendingPut:
     arrival_order: int
     stored: asyncio.Future[None]
     started_at: float
+    is_patient: bool = False
     unanswered_sends: int = 0
 
     @property

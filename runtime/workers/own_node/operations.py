@@ -19,6 +19,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped
 from ....actors.actor import actor_type
 from ....actors.indexes import IndexAccess
 from ....actors.naming import find_class
+from ....actors.patience import is_patient_function
 from ....actors.ref import ActorRef, display, unknown_stream
 from ....actors.run_handle import RunHandle, start
 from ....actors.turn import running_turn, set_turn
@@ -65,6 +66,8 @@ class Operations:
         `work` is the context of the job or the call for which the process is used, whichever of its threads asks.
         """
         verb, stream, owner, name, args, kwargs = operation
+        if work is not None and work.get(is_patient_function):  # Only the main thread's calls have a copy of `work`.
+            is_patient_function.set(True)
         if verb == WITH_VALUES:
             assert self._host.router.carry is not None, "the names have come from this node"
             self._host.router.carry.set_values(kwargs)

@@ -8,6 +8,7 @@ then also registers as a user of the borrower's rows, so that another cluster on
 from __future__ import annotations
 
 import asyncio
+import math
 from collections import OrderedDict
 from collections.abc import Mapping
 from itertools import batched
@@ -17,6 +18,7 @@ from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, Certainty, CodecError, StoreError
 
+from .....actors.patience import Patiently, is_patient
 from ....routing.node_calls import FIRST_RETRY, LAST_RETRY
 from ....stores.group_commit import Batcher
 from ....stores.interfaces import FLOOR, Row, replaced_error, rolled_back_error
@@ -61,7 +63,7 @@ class LenderLine:
     """
 
     def __init__(self, lenders: Lenders, node_calls: NodeCalls, *, patience: float, max_message_bytes: int) -> None:
-        """Create the line. A request waits `patience` seconds for the lender."""
+        """Create the line. A request waits `patience` seconds for the lender, unless its code `is_patient`."""
         self.store_id = ""
         self._versions = OrderedDict[str, int]()
         """The versions that this node's last claims and writes have given their rows. The newest is last."""
@@ -74,6 +76,8 @@ class LenderLine:
         """The names of the rows that this node uses, each with whether only one cluster can use them."""
         self._met: Identity | None = None
         self._meeting = asyncio.Lock()
+        self._last_silence = -math.inf
+        """The monotonic time at which the lender last failed to answer."""
         self._rollback = ""
         """The evidence that the store has lost writes, after which it stays refused."""
         self.batches: Batcher[bytes, Any] = Batcher(
@@ -85,6 +89,16 @@ class LenderLine:
         """Whether the line is open, there is a lender, and it has been met."""
         lender = self._lenders.current
         return self._is_open and lender is not None and lender.identity == self._met
+
+    @property
+    def is_away(self) -> bool:
+        """Whether the cluster has had a lender, and has none now."""
+        return self._lenders.is_away
+
+    @property
+    def last_absence(self) -> float:
+        """The latest monotonic time at which the lender was away, or did not answer."""
+        return monotonic() if self.is_away else max(self._last_silence, self._lenders.changed_at)
 
     async def open(self) -> str:
         """Meet the lender, and return the store's id."""
@@ -106,7 +120,17 @@ class LenderLine:
 
     async def wait_for_lender(self) -> None:
         """Return once a lender is a member; see `Lenders.wait` for errors."""
-        await self._lenders.wait(monotonic() + self._patience)
+        await self._lenders.wait(self._deadline())
+
+    async def wait_for_answer(self) -> None:
+        """Return once the lender has answered a request, however long that takes; see `ask` for errors."""
+        with Patiently():
+            await self.wait_for_lender()
+            if self._is_open:
+                await self.ask(wire.pack_request("read_row_starts", ([FLOOR], "", 0), {}))
+
+    def _deadline(self) -> float:
+        return math.inf if is_patient() else monotonic() + self._patience
 
     async def use_rows(self, uses: Mapping[str, bool]) -> None:
         """Have this lender and each later one register for rows. Raise `StoreError` if another cluster uses them."""
@@ -131,7 +155,7 @@ class LenderLine:
         return await self._repeat(lambda lender: self._exchange_one(lender, request, PRUNE_TIMEOUT))
 
     async def _repeat(self, attempt: Callable[[Member], Awaitable[Any]], *, is_write: bool = False) -> Any:
-        deadline = monotonic() + self._patience
+        deadline = self._deadline()
         pauses = delays(FIRST_RETRY, LAST_RETRY)
         while self._is_open:
             lender = await self._lenders.wait(deadline)
@@ -220,6 +244,7 @@ class LenderLine:
         try:
             return await self._node_calls.call(lender.id, request, seconds=seconds)
         except CallError as error:
+            self._last_silence = monotonic()
             raise _no_answer(lender, error.args[0], error.certainty) from error
         except CodecError as error:  # The request is too large. An answer never is.
             what = f"the SQLite store of {name_of(lender)} cannot be sent the request: {error.args[0]}"

@@ -6,6 +6,7 @@ data_dir. Without either, it cannot tell the cluster from one that has never had
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
@@ -46,12 +47,14 @@ class Lenders:
 
     Attributes:
         current: The member to send requests to, or None while there is none.
+        changed_at: The monotonic time at which a lender last left, returned or was replaced.
         last_name: Names the lender that was last seen. It is empty if this node knows of none.
         announce: Tells the other members the name of the lender that this node waits for; set by the node.
     """
 
     def __init__(self, host: Host) -> None:
         self.current: Member | None = None
+        self.changed_at = -math.inf
         self.last_name = ""
         self.announce: Callable[[str], None] = lambda name: None
         self._host = host
@@ -64,7 +67,11 @@ class Lenders:
         members = self._host.members.values()
         self._limited &= self._host.members.keys()
         able = [one for one in members if has_feature(one.features, LENDS_STORE) and one.id not in self._limited]
+        before = self.current
+        was_away = self.is_away
         self.current = min(able, key=lambda one: (not one.has_secret, one.leaving, one.seniority), default=None)
+        if was_away or (before is not None and (self.current is None or self.current.identity != before.identity)):
+            self.changed_at = monotonic()
         if self.current is not None:
             self.last_name = name_of(self.current)
         if not (self._has_had_one and self.last_name):

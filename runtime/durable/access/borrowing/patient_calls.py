@@ -1,0 +1,261 @@
+"""`PatientCalls`: lets the calls of jobs and steps outlast an absence of the lender; see `actors.patience`.
+
+A call without a time limit of its own waits in three ways:
+
+* A call to a durable actor is not sent while the lender is known to be away.
+* A call that was sent does not time out meanwhile. Its handler is patient too, and waits for the store.
+* A call that fails around an absence is sent again once the lender answers, if that cannot apply it twice.
+
+The last takes an idempotency key, since the actor may have run on the lender's own machine, and have saved its turn
+just before the power failed. So a call to a durable actor gets an *automatic* one; see `keyed_calls`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import os
+from collections.abc import Awaitable, Generator
+from typing import TYPE_CHECKING, Any
+
+from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable
+
+from .....actors.job_target import is_job_class
+from .....actors.patience import AUTOMATIC_KEY, PatientOptions, is_patient
+from .....actors.ref import ActorRef, CallOptions, display
+from .....actors.run_handle import FINAL
+from .....actors.run_operations import operation_name, split_operation
+from .....actors.turn import new_chain, running_turn
+from .....actors.verbs import tell
+from .....discovery.window import THIS_RELEASE, release_of
+from ....activation.messages.idempotency import REPLY_TTL
+from ....links.calls import OutstandingCall, is_application_class
+from ....routing.node_calls import FIRST_RETRY, LAST_RETRY
+
+if TYPE_CHECKING:
+    from .....actors.messages import Message
+    from ....activation.host import Host
+    from ....routing.router import Router
+    from .lender_line import LenderLine
+
+type _Failure = CallTimeout | MailboxFull | NodeStopped | StoreError | Unreachable
+
+_FAILURES = (CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable)
+
+_NO_OPTIONS = CallOptions()
+
+LOOK_AGAIN = 1.0
+"""Seconds by which the deadline of a call is put off at a time."""
+
+
+class PatientCalls:
+    """The patient calls of a node that borrows its store.
+
+    Attributes:
+        in_flight: The numbers of the attempts whose replies are awaited.
+    """
+
+    def __init__(self, host: Host, router: Router, line: LenderLine) -> None:
+        self.host = host
+        self.router = router
+        self.line = line
+        self.in_flight: set[int] = set()
+
+    def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Begin a call and return what `Router.ask` does, or return None if it is no patient call."""
+        if not self._is_patient(ref, message):
+            return None
+        return PatientCall(self, ref, message, args, kwargs).begin()
+
+    def hold_tell(
+        self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> Awaitable[None] | None:
+        """Return the wait of a patient tell that could not be saved now, and so would be lost. Otherwise None."""
+        if not (self.must_hold(message) and self._is_patient(ref, message)):
+            return None
+        turn = running_turn()
+        if turn is not None and turn.cell.transaction is not None:  # It is sent only when that turn is saved.
+            return None
+
+        async def tell_later() -> None:
+            await self.line.wait_for_answer()
+            await tell(getattr(ref, message.name), *args, **kwargs)
+
+        return tell_later()
+
+    def put_off(self, call: OutstandingCall) -> bool:
+        """Give a call whose time is over some more, if it is patient and an absence is to blame. Return whether so."""
+        if call.number not in self.in_flight or not self.excuses_delay():
+            return False
+        call.deadline = monotonic() + LOOK_AGAIN
+        return True
+
+    def excuses_delay(self) -> bool:
+        """Return whether a patient wait whose time is over goes on. A node that leaves waits for nobody."""
+        return not self.host.is_leaving and self.is_disturbed(monotonic())
+
+    def must_hold(self, message: Message) -> bool:
+        """Return whether a message would need the lender, which is known to be away."""
+        return self.line.is_away and message.is_transaction and not message.options.read_only
+
+    def is_disturbed(self, began: float) -> bool:
+        """Return whether the lender has been absent since a monotonic time, or for less than a timeout before it."""
+        return self.line.last_absence > began - self.router.ask_timeout
+
+    def _is_patient(self, ref: ActorRef, message: Message) -> bool:
+        options = ref._options or _NO_OPTIONS
+        has_own_limit = bool(options.timeout or message.options.timeout)
+        # Any other class of options belongs to a pool, or to an attempt of a call that is patient already.
+        if has_own_limit or type(options) is not CallOptions:
+            return False
+        return is_patient() and is_application_class(message.class_name)
+
+    def new_key(self, message: Message) -> str | None:
+        """Return an automatic idempotency key, or None if one would change what the handler does."""
+        options = message.options
+        if not message.is_transaction or message.is_side or options.resumable or options.cancellable:
+            return None
+        # A node of 0.12 would treat it like the program's own key, and refuse a reply that it cannot store. Until 0.14.
+        if any(release_of(member) < THIS_RELEASE for member in self.host.members.values()):
+            return None
+        return AUTOMATIC_KEY + os.urandom(12).hex()
+
+
+class PatientCall:
+    """One call with all its attempts. Like an `OutstandingCall`, it is awaited for the reply."""
+
+    def __init__(
+        self, calls: PatientCalls, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
+    ) -> None:
+        given = ref._options or _NO_OPTIONS
+        self._key = given.idempotency_key or calls.new_key(message)
+        options = PatientOptions(None, given.detached, self._key)
+        self._ref = type(ref)(ref._caller, ref._type_name, ref._key, ref._node, options)
+        self._ref._route = ref._route
+        self._calls = calls
+        self._message = message
+        self._args = args
+        self._kwargs = kwargs
+        self._attempt: Any = None
+        """What `Router.ask` has returned for the attempt that is under way, if one is."""
+        self._began = monotonic()
+        """When the latest attempt began."""
+        self._in_doubt_since: float | None = None
+        """When the first attempt began that may have taken effect."""
+
+    @property
+    def number(self) -> int:
+        """The number of the attempt that is under way, by which it is cancelled, or 0."""
+        return int(getattr(self._attempt, "number", 0))
+
+    def done(self) -> bool:
+        """Return whether there is no attempt to cancel."""
+        return not isinstance(self._attempt, OutstandingCall) or self._attempt.done()
+
+    def begin(self) -> Any:
+        """Make the first attempt now, if possible, so that calls keep their order. Return what `Router.ask` does."""
+        calls = self._calls
+        if not calls.must_hold(self._message):
+            try:
+                self._send()
+            except _FAILURES:
+                if not calls.is_disturbed(self._began):
+                    raise
+            if isinstance(self._attempt, tuple):
+                return self._attempt  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
+        if new_chain.get() or self._attempt is None:  # The caller may go on, and change the arguments.
+            self._args, self._kwargs = calls.router.isolate((self._args, self._kwargs))
+        return self
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        """Wait for the reply."""
+        return self._until_answered().__await__()
+
+    async def _until_answered(self) -> Any:
+        calls = self._calls
+        if self._attempt is None:
+            await calls.line.wait_for_answer()
+        pauses = delays(FIRST_RETRY, LAST_RETRY)
+        while True:
+            try:
+                return await self._reply()
+            except _FAILURES as error:
+                self._attempt = None
+                if not await self._may_send_again(error):
+                    if error.certainty is NOT_SENT and self._in_doubt_since is not None:
+                        raise _in_doubt(error) from error
+                    raise
+            await asyncio.sleep(next(pauses))
+
+    def _send(self) -> None:
+        turn = running_turn()
+        now = monotonic()
+        if turn is not None and self._calls.is_disturbed(self._began):
+            # The caller of this handler has not counted the absence, so there is time left for the call.
+            turn.envelope.deadline = max(turn.envelope.deadline, now + self._calls.router.ask_timeout)
+        self._began = now
+        self._attempt = self._calls.router.ask(self._ref, self._message, self._args, self._kwargs)
+
+    async def _reply(self) -> Any:
+        """Return the reply to the attempt that is under way, or to a new one."""
+        if self._attempt is None:
+            if self._in_doubt_since is not None and self._enqueues_job and await self._has_job():
+                return [self._ref._key, self._ref._key]
+            self._send()
+        if isinstance(self._attempt, tuple):
+            return self._attempt[0]  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
+        number = self.number
+        self._calls.in_flight.add(number)
+        try:
+            return await self._attempt
+        except Exception:
+            self._attempt = None  # It holds the exception, whose traceback holds this object.
+            raise
+        finally:
+            self._calls.in_flight.discard(number)
+
+    async def _may_send_again(self, error: _Failure) -> bool:
+        """Return whether an absence may have caused an error, and a repetition is safe. If so, wait for the lender."""
+        calls = self._calls
+        if not self._has_missed_actor(error) or calls.router.stopped is not None:
+            return False
+        if error.certainty is not NOT_SENT:
+            if not (self._key is not None or self._message.options.read_only or self._enqueues_job):
+                return False
+            self._in_doubt_since = self._in_doubt_since or self._began
+        try:
+            await calls.line.wait_for_answer()  # This also finds an absence that nobody has noticed yet.
+        except StoreError:  # This node is leaving, or refuses the store with which the lender has come back.
+            return False
+        has_key_expired = self._key is not None and monotonic() > (self._in_doubt_since or monotonic()) + REPLY_TTL
+        return calls.is_disturbed(self._began) and not has_key_expired
+
+    def _has_missed_actor(self, error: _Failure) -> bool:
+        """Return whether an error is about this call itself, and not something that its handler has raised."""
+        if FINAL in vars(error):
+            return False
+        if isinstance(error, StoreError) and error.actor is None:  # It is about the store as a whole.
+            return self._message.is_transaction
+        is_refused_for_good = isinstance(error, StoreError) and not error.is_transient
+        return error.actor == display(self._ref._type_name, self._ref._key) and not is_refused_for_good
+
+    @property
+    def _enqueues_job(self) -> bool:
+        """Whether the call enqueues a job under a new id. A key would hide that job from the handles of clients."""
+        actor_class = self._calls.host.classes.named(self._ref._type_name)
+        is_job = actor_class.is_here and is_job_class(actor_class.actor.cls)
+        return is_job and self._key is None and split_operation(self._message.name)[1] == "start"
+
+    async def _has_job(self) -> bool:
+        handler, _ = split_operation(self._message.name)
+        return await getattr(self._ref, operation_name(handler, "status"))(self._ref._key) is not None
+
+
+def _in_doubt(error: _Failure) -> _Failure:
+    """Return the error of a whole call, whose last attempt was not sent."""
+    of_call = copy.copy(error)
+    of_call.args = (f"{error.args[0]}; an earlier attempt was sent, and may have taken effect",)
+    of_call.certainty = MAYBE_EXECUTED
+    return of_call
