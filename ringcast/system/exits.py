@@ -1,4 +1,4 @@
-"""Lets Python end a process in its own way, although a thread of the application never ends."""
+"""Ends a process that hangs, as far as possible in Python's own way."""
 
 from __future__ import annotations
 
@@ -10,13 +10,24 @@ import signal
 import stat
 import sys
 import threading
+from collections.abc import Generator
 
 from ringcast.interpreter.memory import open_files
 
-__all__ = ["flush_files", "limit_exit"]
+__all__ = ["ending_after", "flush_files", "limit_exit"]
 
 EXIT_TIMEOUT = 60.0
 """Seconds that exit functions and finalizers have. A process that takes longer prints where it hangs, and is ended."""
+
+
+@contextlib.contextmanager
+def ending_after(seconds: float) -> Generator[None]:
+    """If the block takes too long, print where it hangs and exit with 1, even while C code holds the GIL."""
+    faulthandler.dump_traceback_later(seconds, exit=True, file=2)
+    try:
+        yield
+    finally:
+        faulthandler.cancel_dump_traceback_later()
 
 
 def limit_exit(seconds_for_threads: float) -> None:

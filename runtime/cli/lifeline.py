@@ -2,9 +2,10 @@
 
 The supervisor writes only one, the `Greeting`. Each of the worker's has one of these keys:
 
-    is_ready    its node has joined
-    systemd     the lines of a notification, which the supervisor relays
-    note        what the worker's successor is to know, however the worker ends
+    is_ready      its node has joined
+    is_exiting    its node has left
+    systemd       the lines of a notification, which the supervisor relays
+    note          what the worker's successor is to know, however the worker ends
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ from typing import Any, TypedDict
 from ringcast.system.lifelines import until_closed
 
 SEND_TIMEOUT = 1.0
+
+GREETING_TIMEOUT = 5.0
+"""A supervisor of 0.12, which may outlive an upgrade of the package, sends no greeting. Until 0.14."""
 
 
 class Predecessor(TypedDict):
@@ -46,6 +50,7 @@ class Lifeline:
     def __init__(self, connection: socket.socket) -> None:
         """Take over a socket, and wait for the greeting. That is empty if the supervisor has ended already."""
         self.greeting: Greeting = {}
+        connection.settimeout(GREETING_TIMEOUT)
         with contextlib.suppress(OSError, ValueError), connection.makefile("rb") as lines:
             self.greeting = json.loads(lines.readline())
         self._connection = connection

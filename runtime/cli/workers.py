@@ -53,6 +53,7 @@ class _Worker:
     supervised: Supervised
     ready_at: float | None = None
     heard_at: float = 0.0
+    is_exiting: bool = False
     note: dict[str, Any] | None = None
 
     @property
@@ -76,22 +77,23 @@ class WorkerProcesses:
         self._stopping = asyncio.Event()
         self._stopped_at = -math.inf
         self._never_ready = 0
-        self._gave_up = False
+        self._has_failed = False
         self._log = get_logger("ringcast.workers")
 
     async def run(self) -> int:
-        """Run until told to stop; return the exit code: 0, or 1 if the workers cannot start."""
+        """Run until told to stop. Return 0, or 1 if the workers cannot start, or a lone one stops badly."""
         loop = asyncio.get_running_loop()
         for number in signals.STOPPING:
             signals.handle(number, self._stop)
         with self._systemd.watchdog(lambda ping: loop.call_soon_threadsafe(self._ping_unless_hung, ping)):
             await asyncio.gather(*(self._supervise() for _ in range(self._count)))
-        return 1 if self._gave_up else 0
+        return 1 if self._has_failed else 0
 
     def _ping_unless_hung(self, ping: Callable[[], None]) -> None:
-        """Feed the watchdog, unless a worker has missed two pings. One that starts or restarts sends none yet."""
+        """Feed the watchdog, unless a worker has missed two pings. One that starts or exits sends none."""
         heard_since = monotonic() - self._systemd.timeout / 2
-        if all(worker.ready_at is None or worker.heard_at > heard_since for worker in self._workers):
+        serving = (worker for worker in self._workers if worker.ready_at is not None and not worker.is_exiting)
+        if all(worker.heard_at > heard_since for worker in serving):
             ping()
 
     def _stop(self) -> None:
@@ -111,6 +113,7 @@ class WorkerProcesses:
         while not self._stopping.is_set():
             worker, code = await self._run_one(greeting)
             if self._stopping.is_set():
+                self._has_failed |= self._is_lone and worker.ready_at is not None and code not in (0, RESTART)
                 return
             if self._is_lone and code == 0:  # as after `ringcast drain`
                 self._stop()
@@ -121,7 +124,7 @@ class WorkerProcesses:
                     continue
             self._never_ready = self._never_ready + 1 if worker.ready_at is None else 0
             if self._never_ready >= ATTEMPTS:
-                self._gave_up = True
+                self._has_failed = True
                 self._log.critical("workers exit before they are ready; stopping all of them", attempts=ATTEMPTS)
                 self._stop()
                 return
@@ -166,12 +169,13 @@ class WorkerProcesses:
     def _on_message(self, worker: _Worker, message: dict[str, Any]) -> None:
         worker.heard_at = monotonic()
         worker.note = message.get("note", worker.note)
+        worker.is_exiting = message.get("is_exiting", worker.is_exiting)
         if message.get("is_ready"):
             worker.ready_at = worker.heard_at
             self._never_ready = 0
             self._notify()
         for line in message.get("systemd", ()):
-            if self._is_lone and line.startswith(("STATUS=", "STOPPING=")):
+            if self._is_lone and line.startswith("STATUS="):  # After its STOPPING, systemd would kill its successor.
                 self._systemd.notify(line)
 
     def _notify(self) -> None:

@@ -118,6 +118,7 @@ class _Collector:
         modules |= {name: ModuleSource(is_package, None) for name, is_package in self.found.local_modules().items()}
         module_paths = {module.path(name) for name, module in modules.items()}
         left_out = {path: why for path, why in self._left_out.items() if path not in module_paths}
+        left_out |= {one.path(name): "marked as local" for name, one in modules.items() if one.source is None}
         data: dict[str, DataFile] = {}
         for relative, path in self._files.items():
             if relative in module_paths:

@@ -102,7 +102,10 @@ class CodeFolder:
             relative = module.path(name)
             path = root / relative
             path.parent.mkdir(parents=True, exist_ok=True)
-            _write_synced(path, self._content_of(module, relative))
+            content = self._content_of(module, relative)
+            _write_synced(path, content)
+            if content.startswith(b"#!"):  # An archive has no mode for a module, because 0.12 could not read that.
+                path.chmod(0o700)
         for relative, file in archive.data_files.items():
             self._unpack_data(file, root / relative)
         for folder in _folders_of(archive):

@@ -14,13 +14,10 @@ from typing import NamedTuple
 
 from ringcast.errors import ConfigError
 
-_DATABASE_NAME = re.compile(r".*\.(db|sqlite3?)|.*-(wal|shm|journal|cluster-[0-9a-f]{12})")
+_SIDE_FILE = re.compile(r"(.+?)(-cluster-[0-9a-f]{12})?(-wal|-shm|-journal)?")
+"""Its first group is the name of the database beside which such a file would lie."""
 
-_PRIVATE_BEGINNINGS = {
-    b"SQLite format 3\0": "a database",
-    b"# The secret of a ringcast cluster": "a secret",
-    b"# ringcast credential": "a secret",
-}
+_SECRET_BEGINNINGS = (b"# The secret of a ringcast cluster", b"# ringcast credential")
 
 
 class PackageFile(NamedTuple):
@@ -37,7 +34,9 @@ def files_in(package: Path) -> Iterator[PackageFile]:
         ConfigError: If git cannot say what it ignores.
         OSError: If a file cannot be read.
     """
-    return _walk(package, _ignored_in(package), (package.resolve(),))
+    # A repository that ignores the whole project is not the project's, as with one for a home folder's settings.
+    is_project_ignored = package.parent in _ignored_in(package.parent)
+    return _walk(package, set() if is_project_ignored else _ignored_in(package), (package.resolve(),))
 
 
 def _walk(folder: Path, ignored: set[Path], ancestors: tuple[Path, ...]) -> Iterator[PackageFile]:
@@ -52,6 +51,8 @@ def _walk(folder: Path, ignored: set[Path], ancestors: tuple[Path, ...]) -> Iter
             continue  # a broken link, a socket, or a link that would lead in a circle
         elif (path / "node").is_file() and (path / "lock").is_file():
             yield PackageFile(path, "a node's data_dir")
+        elif (path / "pyvenv.cfg").is_file():
+            yield PackageFile(path, "a virtual environment")
         else:
             has_own_rules = path.is_symlink() or (path / ".git").exists()  # git looks into neither
             yield from _walk(path, _ignored_in(path) if has_own_rules else ignored, (*ancestors, path.resolve()))
@@ -59,29 +60,60 @@ def _walk(folder: Path, ignored: set[Path], ancestors: tuple[Path, ...]) -> Iter
 
 def _why_private(path: Path) -> str:
     """Return why a file must stay on its machine, or an empty string."""
-    if _DATABASE_NAME.fullmatch(path.name):
+    if path.is_symlink():
+        target = path.resolve()
+        if target.name.startswith(".") or not _ignored_in(target.parent).isdisjoint({target, target.parent}):
+            return "a link to a file that is hidden, or ignored by git"
+    if _beginning_of(path).startswith(_SECRET_BEGINNINGS):
+        return "a secret"
+    # One that git tracks is a part of the code, such as a table of cities.
+    if _is_part_of_database(path) and not _git_files(path.parent, "--", f":(literal){path.name}"):
         return "a database"
+    return ""
+
+
+def _is_part_of_database(path: Path) -> bool:
+    named = _SIDE_FILE.fullmatch(path.name)
+    return any(map(_is_database, {path, path.with_name(named[1] if named else path.name)}))
+
+
+def _is_database(path: Path) -> bool:
+    if path.suffix in (".db", ".sqlite", ".sqlite3"):
+        return True
+    return path.is_file() and _beginning_of(path).startswith(b"SQLite format 3\0")
+
+
+def _beginning_of(path: Path) -> bytes:
     with path.open("rb") as file:
-        beginning = file.read(100)
-    return next((why for mark, why in _PRIVATE_BEGINNINGS.items() if beginning.startswith(mark)), "")
+        return file.read(100)
 
 
 def _ignored_in(folder: Path) -> set[Path]:
     """Return the files and folders that git ignores in a folder, which may be that folder itself."""
     real = folder.resolve()
-    root = next((one for one in (real, *real.parents) if (one / ".git").exists()), None)
+    root = _repository_of(real)
     if root is None:
         return set()
-    command = ["git", "ls-files", "-z", "--others", "--ignored", "--exclude-standard", "--directory"]
+    paths = _git_files(root, "--others", "--ignored", "--exclude-standard", "--directory")
+    if any(real.is_relative_to(path) for path in paths):
+        return {folder}
+    return {folder / path.relative_to(real) for path in paths if path.is_relative_to(real)}
+
+
+def _repository_of(folder: Path) -> Path | None:
+    return next((one for one in (folder, *folder.parents) if (one / ".git").exists()), None)
+
+
+def _git_files(folder: Path, *arguments: str) -> list[Path]:
+    """Return what ``git ls-files`` lists in a folder, and nothing outside a repository."""
+    if _repository_of(folder.resolve()) is None:
+        return []
     try:
-        output = subprocess.run(command, cwd=root, capture_output=True, check=True).stdout
+        done = subprocess.run(["git", "ls-files", "-z", *arguments], cwd=folder, capture_output=True, check=True)
     except (OSError, subprocess.CalledProcessError) as error:
         said = os.fsdecode(getattr(error, "stderr", b"")).strip() or error
         raise ConfigError(
             f"git cannot say which files of {folder} it ignores, and those must not be sent: {said}. "
             "Make `git status` work there, or deploy from a copy without the folder .git"
         ) from None
-    paths = [root / os.fsdecode(name) for name in output.split(b"\0") if name]
-    if any(real.is_relative_to(path) for path in paths):
-        return {folder}
-    return {folder / path.relative_to(real) for path in paths if path.is_relative_to(real)}
+    return [folder / os.fsdecode(name) for name in done.stdout.split(b"\0") if name]

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringcast.errors import ConfigError
-from ringcast.system.exits import flush_files, limit_exit
+from ringcast.system.exits import ending_after, flush_files, limit_exit
 
 from ...stores.address import StoreKind, file_of, kind_of
 from ..environment import original_environment
@@ -33,8 +33,11 @@ from .worker import CodeWorker
 if TYPE_CHECKING:
     from ...node.node import Node
 
-IMPORT_THREADS_TIMEOUT = 5.0
-"""Seconds for which the application's threads may delay the end of a process whose node has not started."""
+THREADS_TIMEOUT = 5.0
+"""Seconds for which the application's threads may delay the end of a process whose node has left."""
+
+LOAD_TIMEOUT = 600.0
+"""Seconds after which an import that hangs counts as a crash. The worker is unreachable meanwhile."""
 
 
 class WorkerProcess:
@@ -60,24 +63,20 @@ class WorkerProcess:
         worker = self._worker
         atexit.register(flush_files)  # The application's exit functions are registered later, and so run first.
         try:
-            node, supervisors = _load(self._settings, worker.folder, worker.release and worker.release.digest)
+            with ending_after(LOAD_TIMEOUT):
+                node, supervisors = _load(self._settings, worker.folder, worker.release and worker.release.digest)
             with raised_as(click.UsageError, ConfigError):
                 worker.attach(node)
             run_node(node, self._settings, self._lifeline, supervisors, worker)
         except (Exception, SystemExit) as error:  # whatever the release's code raises
             if worker.release is None or worker.has_started:
-                limit_exit(self._seconds_for_threads)
+                limit_exit(THREADS_TIMEOUT)
                 raise
             worker.fall_back(reason_of(error))
 
         if worker.must_restart.is_set():
-            limit_exit(self._seconds_for_threads)
+            limit_exit(THREADS_TIMEOUT)
             sys.exit(RESTART)
-
-    @property
-    def _seconds_for_threads(self) -> float:
-        worker = self._worker
-        return worker.node._options.config.drain_timeout if worker.has_started else IMPORT_THREADS_TIMEOUT
 
     async def _rehearse(self, order: Mapping[str, Any], limit: float | None) -> str:
         arguments = [*self._program, "--rehearse", *self._settings.arguments()]
@@ -87,7 +86,7 @@ class WorkerProcess:
 def run_rehearsal(settings: Up, folder: str) -> None:
     """Be the subprocess of `rehearse`."""
     carry_out(json.load(sys.stdin), lambda digest: _rehearsed_node(settings, CodeFolder(folder), digest))
-    limit_exit(IMPORT_THREADS_TIMEOUT)
+    limit_exit(THREADS_TIMEOUT)
 
 
 def _rehearsed_node(settings: Up, folder: CodeFolder, digest: str) -> Node:

@@ -117,7 +117,7 @@ def require_compiling(archive: ReleaseArchive) -> None:
         except SyntaxError as error:
             raise ConfigError(
                 f"the module {name} does not compile: {error.msg} (line {error.lineno}). "
-                "Fix it, or keep it from being sent with the line `# ringcast: local`"
+                "Fix it, give it another suffix if it is a template, or keep it back with the line `# ringcast: local`"
             ) from None
 
 

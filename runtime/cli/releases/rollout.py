@@ -320,6 +320,8 @@ class Rollout:
 
     async def _wait_for_jobs(self, worker: SeenWorker) -> None:
         """Keep a worker from beginning jobs, and wait until its running ones have ended."""
+        if worker.is_of_release_before:  # Until 0.14.
+            self._say(f"{worker}: it runs ringcast 0.12, so jobs that outlast its drain start over")
         end = monotonic() + self._job_wait
         said = ""
         said_at = -math.inf
@@ -344,18 +346,20 @@ class Rollout:
         while True:
             await self._look()
             worker = self.workers[before.name]
+            self._require_no_failure(worker)
             if worker.runs(self.digest):
                 self._say(f"{worker}: runs release {self.digest}")
                 return
             if worker.is_leaving:
                 end = monotonic() + self._wait
-            elif worker.shown is not None and self.digest in worker.shown["failures"] and worker.is_steady:
-                raise RolloutStopped(
-                    f"{worker} could not start with the release: {worker.shown['failures'][self.digest]}"
-                )
             elif monotonic() > end:
                 raise RolloutStopped(f"{worker} has not come back within {self._wait:g} s; see its log")
             await asyncio.sleep(POLL)
+
+    def _require_no_failure(self, worker: SeenWorker) -> None:
+        """Raise `RolloutStopped` if a worker has given the release up."""
+        if worker.shown is not None and self.digest in worker.shown["failures"] and worker.is_steady:
+            raise RolloutStopped(f"{worker} could not start with the release: {worker.shown['failures'][self.digest]}")
 
     # ---- after a restart ----
 
@@ -372,28 +376,40 @@ class Rollout:
         own = censuses.get(worker.name)
         return Counter() if own is None else expected_after_restart(own, censuses.values())
 
-    async def _wait_for_actors(self, worker: SeenWorker, expected: Counter[str]) -> None:
+    async def _wait_for_actors(self, before: SeenWorker, expected: Counter[str]) -> None:
         """Wait until the actors that ran on a worker before its restart have started again, on any worker."""
-        began = monotonic()
-        quiet_since = began
+        end = monotonic() + self._wait
+        quiet_since = monotonic()
         is_announced = False
         while expected:
-            censuses = (await self._censuses()).values()
-            missing = missing_classes(expected, censuses)
-            unstarted = [actor for one in censuses for name, actor in one["unstarted"].items() if name in missing]
-            if unstarted or any(one["loading"] for one in censuses):  # A supervisor starts its children in order.
-                quiet_since = monotonic()
-            is_late = monotonic() > began + self._wait
-            if is_late and unstarted:
-                raise RolloutStopped(
-                    f"{listed(unstarted, 5)} ran before {worker} restarted, and has not started again within "
-                    f"{self._wait:g} s; see `ringcast logs`, or give a longer --wait"
-                )
-            if is_late or not missing or monotonic() > quiet_since + QUIET:
+            members = await self._look()
+            worker = self.workers[before.name]
+            self._require_no_failure(worker)
+            censuses = await self._censuses()
+            missing = missing_classes(expected, censuses.values())
+            if not missing:
                 return
-            if unstarted and not is_announced:
+            awaited = [
+                actor for one in censuses.values() for name, actor in one["unstarted"].items() if name in missing
+            ]
+            # A start may block its worker's event loop, or crash its process.
+            silent = [one for one in members if one.name not in censuses and not one.is_of_release_before]
+            if silent or not worker.runs(self.digest):
+                awaited = sorted(missing)
+            if awaited or any(one["loading"] for one in censuses.values()):  # Children start one after another.
+                quiet_since = monotonic()
+
+            if monotonic() > end and awaited:
+                raise RolloutStopped(
+                    f"{listed(awaited, 5)} ran before {worker} restarted, and has not started again within "
+                    f"{self._wait:g} s; see `ringcast logs`. If it is only slow, give a longer --wait. If it fails, "
+                    "deploy a fix, because a repetition would go on without it"
+                )
+            if monotonic() > min(end, quiet_since + QUIET):
+                return
+            if awaited and not is_announced:
                 is_announced = True
-                self._say(f"{worker}: waiting until {listed(unstarted, 5)} has started")
+                self._say(f"{worker}: waiting until {listed(awaited, 5)} has started")
             await asyncio.sleep(POLL)
 
     def _name_other_hosts(self) -> None:

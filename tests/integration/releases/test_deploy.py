@@ -364,7 +364,7 @@ def test_the_first_release_may_name_a_new_store_but_a_later_one_not(site: Site) 
 
 
 def test_a_thread_of_the_application_does_not_keep_a_worker_from_restarting(site: Site) -> None:
-    site.worker("a", "--config", "drain_timeout=2")
+    site.worker("a")
     thread = "if 'MACHINE' in os.environ: threading.Thread(target=time.sleep, args=[600]).start()"
     for version in (1, 2):
         site.edit(version=f"import os, threading, time\nVERSION = {version}\n{thread}")
@@ -524,3 +524,29 @@ def test_a_job_finds_all_parts_of_its_package_also_on_a_later_worker(site: Site)
     first.process.terminate()
     first.process.wait()
     assert site.python("return await (await node.enqueue(app.load)).result()") == "TEA,"
+
+
+LOADING = """
+class Embedder(Actor, name="app.Embedder"):
+    async def on_start(self):
+        note("loads", "began", VERSION)
+        if VERSION == 2:
+            {load}
+        note("loads", "ended", VERSION)
+"""
+
+
+@pytest.mark.parametrize("load", ["time.sleep(15)", "os._exit(139)"])
+def test_the_next_worker_waits_for_a_load_that_blocks_or_crashes(site: Site, load: str) -> None:
+    workers = [site.worker(name) for name in "ab"]
+    site.edit(app=APP + LOADING.format(load=load))
+    site.ringcast("deploy", "app")
+    site.python("await node.pool(ringcast.props(app.Embedder), per_node=1, name='embedders')")
+    until(lambda: site.lines("loads").count("ended 1") == 2)
+    site.edit(version="VERSION = 2")
+    if "sleep" in load:
+        site.ringcast("deploy", "app")
+        assert [line for line in site.lines("loads") if line.endswith("2")] == ["began 2", "ended 2"] * 2
+    else:
+        assert "keeps ending soon after its start" in site.ringcast("deploy", "app", code=1)
+        assert min(len(worker.starts) for worker in workers) == 2

@@ -53,6 +53,20 @@ def test_a_slow_thread_or_exit_function_finishes(tmp_path: Path, seconds: dict[s
     assert (done.returncode, done.stderr, len(written)) == (75, "", 4)
 
 
+def test_a_block_that_hangs_is_shown_and_ended_but_no_later_code() -> None:
+    program = """
+import time
+from ringcast.system.exits import ending_after
+with ending_after(0.2):
+    pass
+time.sleep(0.3)
+with ending_after(0.01):
+    time.sleep(600)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+    assert (done.returncode, "line 8" in done.stderr) == (1, True)
+
+
 def test_an_exit_function_that_hangs_is_shown_and_ended(tmp_path: Path) -> None:
     done, _ = run(tmp_path, exit_function=600, limit=0.1, exit_timeout=0.5)
     assert done.returncode == 1

@@ -1,6 +1,7 @@
 """`ringcast up` before it runs: its options, and the modules that it imports."""
 
 import asyncio
+import contextlib
 import json
 import socket
 import sys
@@ -186,6 +187,14 @@ async def test_a_worker_says_that_it_is_ready_and_leaves_when_its_supervisor_is_
         assert node.did == ["start"]
     assert await task
     assert node.did == ["start", "leave"]
+
+
+def test_a_worker_goes_on_without_the_greeting_of_its_supervisor(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Until 0.14."""
+    monkeypatch.setattr("ringcast.runtime.cli.lifeline.GREETING_TIMEOUT", 0.01)
+    ours, its = socket.socketpair()
+    with ours, contextlib.closing(Lifeline(its)) as lifeline:
+        assert lifeline.greeting == {}
 
 
 async def test_a_stop_request_aborts_the_start() -> None:

@@ -48,3 +48,29 @@ async def test_a_second_signal_kills_the_workers_unless_it_comes_with_the_first(
         (tmp_path / "end").touch()
     assert await running == 0
     assert (tmp_path / "drained").exists() == is_repetition
+
+
+SLOW_EXIT = """
+import os, pathlib, sys, time
+os.write(0, b'{"is_ready": true}\\n{"systemd": ["STATUS=leaving", "STOPPING=1"]}\\n{"is_exiting": true}\\n')
+while not pathlib.Path(sys.argv[1], "end").exists():
+    time.sleep(0.01)
+"""
+
+
+async def test_the_watchdog_is_fed_while_a_lone_worker_exits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signals, "handle", lambda number, callback: None)
+    heard: list[str] = []
+    systemd = Systemd({"NOTIFY_SOCKET": "@unused", "WATCHDOG_USEC": "20000"})
+    monkeypatch.setattr(systemd, "notify", heard.append)
+    running = asyncio.create_task(
+        workers.WorkerProcesses(["-c", SLOW_EXIT, str(tmp_path)], None, os.environ, systemd).run()
+    )
+    try:
+        await until(lambda: "READY=1" in heard and heard[heard.index("READY=1") :].count("WATCHDOG=1") > 8)
+        assert "STATUS=leaving" in heard
+        assert "STOPPING=1" not in heard, "the supervisor may yet start a successor"
+    finally:
+        (tmp_path / "end").touch()
+    assert await running == 0
+    assert "STOPPING=1" in heard

@@ -114,27 +114,30 @@ def test_private_files_stay_and_are_listed() -> None:
     put({"shelf/__init__.py": "", "shelf/keys.py": local, "shelf/keys.py~": local, "shelf/.env": "password"})
     put({"shelf/.cache/a.py": "", "shelf/lab.db": "", "shelf/lab.db-wal": "", "shelf/d/node": "", "shelf/d/lock": ""})
     put({"shelf/key": Secret((new_key(0),)).render(), "shelf/db.json": "", "shelf/graph/node": ""})
+    put({"shelf/env/pyvenv.cfg": "", "shelf/lab-journal": "", "shelf/store-cluster-0123456789ab": ""})
     with closing(sqlite3.connect("shelf/store")) as store:
         store.execute("create table rows (row)")
     archive, left_out = collect(["shelf"])
     assert b"password" not in archive.packed()
-    assert archive.data_files.keys() == {"shelf/db.json", "shelf/graph/node"}
+    assert archive.data_files.keys() == {"shelf/db.json", "shelf/graph/node", "shelf/lab-journal"}
     assert left_out == {
         "shelf/d": "a node's data_dir",
         "shelf/key": "a secret",
-        "shelf/keys.py~": "marked as local",
+        "shelf/env": "a virtual environment",
+        **dict.fromkeys(["shelf/keys.py", "shelf/keys.py~"], "marked as local"),
+        "shelf/store-cluster-0123456789ab": "a database",
         **dict.fromkeys(["shelf/lab.db", "shelf/lab.db-wal", "shelf/store"], "a database"),
     }
 
 
 def test_what_git_ignores_is_sent_only_if_it_is_imported() -> None:
     sent = {"shelf/__init__.py": "", "shelf/a.py": "from .built import version", "shelf/built/version.py": ""}
-    sent |= {"shelf/tracked.csv": "", "shelf/new.txt": "", "shelf/vendor/words.txt": ""}
+    sent |= {"shelf/tracked.csv": "", "shelf/cities.db": "", "shelf/new.txt": "", "shelf/vendor/words.txt": ""}
     put(sent | {".gitignore": "built/\n*.csv\nscratch.py", "shelf/vendor/.gitignore": "token"})
     put({"shelf/built/model.bin": "", "shelf/customers.csv": "", "shelf/scratch.py": "(", "shelf/vendor/token": ""})
     git("init")
     git("init", "shelf/vendor")
-    git("add", "--force", "shelf/tracked.csv")
+    git("add", "--force", "shelf/tracked.csv", "shelf/cities.db")
     assert installed("shelf") == sent.keys()
     assert collect(["shelf"]).left_out["shelf/customers.csv"] == "ignored by git"
 
@@ -143,6 +146,13 @@ def test_a_package_that_git_ignores_whole_has_its_imported_modules() -> None:
     put({".gitignore": "*", "shelf/__init__.py": "from . import a", "shelf/a.py": "", "shelf/b.py": "", "shelf/c": ""})
     git("init")
     assert installed("shelf") == {"shelf/__init__.py", "shelf/a.py"}
+
+
+def test_a_repository_that_ignores_the_whole_project_has_no_say(monkeypatch: pytest.MonkeyPatch) -> None:
+    put({".gitignore": "*", "project/shelf/__init__.py": "", "project/shelf/prompt.txt": ""})
+    git("init")
+    monkeypatch.chdir("project")
+    assert installed("shelf") == {"shelf/__init__.py", "shelf/prompt.txt"}
 
 
 def test_a_repository_that_git_cannot_read_is_refused_only_for_a_package() -> None:
@@ -158,6 +168,10 @@ def test_links_are_followed_but_not_in_a_circle() -> None:
     for link, target in {"texts": "../common", "b.txt": "../common/a.txt", "up": "..", "broken": "gone"}.items():
         Path("shelf", link).symlink_to(target)
     os.mkfifo("shelf/pipe")
+    put({".gitignore": "token", "token": "", ".env": ""})
+    Path("shelf/key").symlink_to("../token")
+    Path("shelf/env.txt").symlink_to("../.env")
+    git("init")
     assert installed("shelf") == {"shelf/__init__.py", "shelf/texts/a.txt", "shelf/b.txt"}
 
 
