@@ -31,6 +31,7 @@ from ...activation.messages.call_errors import classify_error
 from ...activation.messages.delivery import DeliveryAttempt, WorkflowReplyTarget
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.mailbox import uncharge
+from ...stores import Reply
 from .containers import SCALARS
 from .savepoint import NO_CHANGES, SHARED_MAX, Savepoint
 from .transaction import Transaction
@@ -445,8 +446,8 @@ class SharedCommit:
             actor.state = live_state
 
 
-def _as_it_is[T](value: T) -> T:
-    return value
+def _as_it_is(reply: Reply) -> Reply:
+    return reply
 
 
 async def _no_handler() -> None:

@@ -150,6 +150,11 @@ class PatientCall:
         """The number of the attempt that is under way, by which it is cancelled, or 0."""
         return int(getattr(self._attempt, "number", 0))
 
+    @property
+    def _has_reply(self) -> bool:
+        """Whether a local actor has answered the attempt at once."""
+        return isinstance(self._attempt, tuple)
+
     def done(self) -> bool:
         """Return whether there is no attempt to cancel."""
         return not isinstance(self._attempt, OutstandingCall) or self._attempt.done()
@@ -163,8 +168,8 @@ class PatientCall:
             except _FAILURES:
                 if not calls.is_disturbed(self._began):
                     raise
-            if isinstance(self._attempt, tuple):
-                return self._attempt  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
+            if self._has_reply:
+                return self._attempt
         if new_chain.get() or self._attempt is None:  # The caller may go on, and change the arguments.
             self._args, self._kwargs = calls.router.isolate((self._args, self._kwargs))
         return self
@@ -204,8 +209,11 @@ class PatientCall:
             if self._in_doubt_since is not None and self._enqueues_job and await self._has_job():
                 return [self._ref._key, self._ref._key]
             self._send()
-        if isinstance(self._attempt, tuple):
-            return self._attempt[0]  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
+        return await self._end_of_attempt()
+
+    async def _end_of_attempt(self) -> Any:
+        if self._has_reply:
+            return self._attempt[0]
         number = self.number
         self._calls.in_flight.add(number)
         try:

@@ -164,14 +164,14 @@ def work(point):
 LAZY_SCRIPT = """
 import sys
 import ringcast
-lazy import colorsys
+lazy import netrc
 lazy from wave import Error
 
 class Lamp:
-    def brightness(self): return colorsys.rgb_to_hsv(3, 0, 0)[2]
+    def name(self): return netrc.__name__
 
 class Room(ringcast.Actor):
-    async def look(self): return await (await self.context.isolate(Lamp)).call(Lamp.brightness)
+    async def look(self): return await (await self.context.isolate(Lamp)).call(Lamp.name)
 
 @ringcast.job(name="lazy.listen")
 def listen(): return Error.__name__
@@ -179,7 +179,7 @@ def listen(): return Error.__name__
 async def main():
     async with ringcast.Node(discovery=[], store="memory:") as node:
         print(await node.ref(Room, 1).look(), await (await node.enqueue(listen)).result())
-    print({"colorsys", "wave"} & sys.modules.keys())
+    print({"netrc", "wave"} & sys.modules.keys())
 
 ringcast.run(main())
 """
@@ -191,4 +191,4 @@ def test_a_job_and_an_isolated_object_can_use_a_lazy_import(tmp_path: Path) -> N
     (tmp_path / "room.py").write_text(LAZY_SCRIPT)
     environment = os.environ | {"HOME": str(tmp_path), "XDG_DATA_HOME": str(tmp_path), "RINGCAST_LOG": "error"}
     printed = subprocess.check_output([sys.executable, "room.py"], cwd=tmp_path, env=environment, text=True)
-    assert printed == "3 Error\nset()\n"
+    assert printed == "netrc Error\nset()\n"
