@@ -32,6 +32,8 @@ class PeerLimits:
             hold back (see `flow.in_flight`).
         unsent_bytes: Limit on replies that the peer has not read. See `unread_replies`.
         half_frame_timeout: Seconds that the peer may stall within a frame or large message before it is disconnected.
+        refused_from: The multiple of `unsent_bytes` above which large replies are refused. Small ones, which cannot
+            be, end the connection there.
     """
 
     batch_bytes: int
@@ -39,6 +41,7 @@ class PeerLimits:
     in_flight_bytes: int
     unsent_bytes: int
     half_frame_timeout: float
+    refused_from: int = 4
 
     @classmethod
     def for_nodes(cls, config: NodeConfig) -> PeerLimits:
@@ -60,6 +63,7 @@ class PeerLimits:
             in_flight_bytes=config.client_in_flight_bytes,
             unsent_bytes=config.client_unsent_bytes,
             half_frame_timeout=config.half_frame_timeout,
+            refused_from=1,
         )
 
 

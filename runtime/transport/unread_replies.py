@@ -6,8 +6,8 @@ peer is *behind*:
 * The asks of a full member stay in their mailboxes until it has caught up. That cannot deadlock, even if two nodes do
   it to each other: a node reads and acknowledges replies whatever its actors wait for. Clients and limited nodes get no
   such wait, because they could use it to hold up the other callers of an actor.
-* Handlers that are running still reply. Above `REFUSED_FROM` times the limit, a large reply becomes an error of its
-  own call.
+* Handlers that are running still reply. Above four times the limit, or for a client above the limit itself, a large
+  reply becomes an error of its own call.
 * A peer that reads nothing for ``half_frame_timeout`` is disconnected.
 """
 
@@ -18,9 +18,6 @@ from collections.abc import Callable
 from typing import Final
 
 from .peer_limits import PeerLimits
-
-REFUSED_FROM: Final = 4
-"""The multiple of the limit from which large replies are refused. Small ones, which cannot be, end the connection."""
 
 CHECKS: Final = 10
 """The checks in a row at which a peer must have read nothing. Unlike a time, they do not count a blocked event loop."""
@@ -44,7 +41,7 @@ class UnreadReplies:
     @property
     def most(self) -> int:
         """The bytes from which no further reply is taken."""
-        return REFUSED_FROM * self._limits.unsent_bytes
+        return self._limits.refused_from * self._limits.unsent_bytes
 
     def update(self, buffered: int, large: int, check: Callable[[], None]) -> bool:
         """Take the bytes in the write buffer and in large replies. Return whether `is_behind` has changed.

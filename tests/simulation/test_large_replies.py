@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any
 
 import pytest
 
-from ringcast import EXECUTED, Actor, CallError, Labels, Node, NodeConfig, handler, submit
+from ringcast import EXECUTED, Actor, CallError, Client, Labels, Node, NodeConfig, handler, submit
 from ringcast.runtime.transport.connection import Connection
 from ringcast.runtime.transport.large_sender import LargeSender
-from ringcast.runtime.transport.unread_replies import REFUSED_FROM
 from ringcast.testing import Cluster, Quality, cluster, simulated
 
 LIMIT = 256 << 10
@@ -18,7 +18,7 @@ REPLY = 100 << 10
 CONFIG = NodeConfig(unsent_bytes=LIMIT, client_unsent_bytes=LIMIT, half_frame_timeout=1)
 
 
-class Weights(Actor):
+class Weights(Actor, expose=True):
     async def pull(self) -> bytes:
         return bytes(REPLY)
 
@@ -32,7 +32,7 @@ class Weights(Actor):
         return "done"
 
 
-class Left(Weights, name="replies.Left", placement=Labels(side="left"), expose=True):
+class Left(Weights, name="replies.Left", placement=Labels(side="left")):
     async def pull_from_right(self) -> bytes:
         return await self.context.ref(Right, "leaf").pull()
 
@@ -103,9 +103,9 @@ async def test_replies_that_cannot_be_put_off_fail_one_by_one_far_above_the_limi
         await two_sides(c)
         of_bystander, *outcomes = await c.node(1).run(pull)
         assert of_bystander == "done"
-        assert max(waiting) < REFUSED_FROM * LIMIT + 2 * REPLY
+        assert max(waiting) < 4 * LIMIT + 2 * REPLY
         errors = [outcome for outcome in outcomes if outcome != bytes(REPLY)]
-        assert 0 < len(errors) <= 40 - REFUSED_FROM * LIMIT // REPLY
+        assert 0 < len(errors) <= 40 - 4 * LIMIT // REPLY
         for error in errors:
             assert isinstance(error, CallError)
             assert error.certainty is EXECUTED
@@ -135,3 +135,23 @@ async def test_a_member_that_stops_reading_is_cut_off_and_frees_the_actor(monkey
         assert 1 < c.now - began < 2
         assert "has read nothing for 1 s" in reasons[0]
         await pulling
+
+
+@simulated(tls=True)
+async def test_a_client_that_asks_for_too_much_at_once_keeps_its_connection(waiting: list[int]) -> None:
+    async def pull(client: Client, count: int) -> list[Any]:
+        bystander = client.ref(Left, "bystander").work()
+        calls = [client.ref(Left, 0).pull() for _ in range(count)]
+        return await asyncio.gather(bystander, *calls, return_exceptions=True)
+
+    async with cluster(0, hosts=[__name__], config=CONFIG) as c:
+        await two_sides(c)
+        client = await c.client(0)
+        await c.degrade(client, 0, Quality(delay=0.02))
+        assert await client.run(partial(pull, count=3)) == ["done", *[bytes(REPLY)] * 3]
+        of_bystander, *outcomes = await client.run(partial(pull, count=40))
+        assert of_bystander == "done"
+        assert max(waiting) < LIMIT + 2 * REPLY
+        errors = [outcome for outcome in outcomes if outcome != bytes(REPLY)]
+        assert errors
+        assert all("client_unsent_bytes" in str(error) for error in errors)
