@@ -5,6 +5,7 @@
 
 The steps are releases of the application, whose code differs where a module tests `STEP`. What `future` stores has not expired.
 `past` ends by a crash, and `idle` sends while no node runs, which only PostgreSQL can take. No step uses a private name.
+Later releases cannot run `past`, because they block the run whose step it has renamed. market.py is their writer.
 """
 
 from __future__ import annotations
@@ -59,6 +60,7 @@ async def read(node: Node) -> None:
     await shop_jobs.read(node)  # first, because its jobs must begin without a call
     for module in (shop_states, shop_runs, shop_agents):
         await module.read(node)
+    await shop_states.read_without_stamp(node)
     if HAS_SQL:
         ids = await node.read(node.ref(shop_jobs.Desk, "tasks"))
         await asyncio.to_thread(stored_tasks.read, ids, lambda line: asyncio.run(answer(node, line)))

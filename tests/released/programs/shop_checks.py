@@ -13,7 +13,7 @@ DAY, LONG, PATIENCE = 86400, 90 * 365 * 86400, 60
 STEP, STORE = os.environ["SHOP_STEP"], os.environ["SHOP_STORE"]  # not `sys.argv`, because jobs' processes import this too
 READS, HAS_SQL = STEP == "read", STORE.startswith("postgresql")
 if not READS:
-    traceback.StackSummary.format_frame_summary = lambda _, frame: f"  in {frame.name}\n"  # exceptions are stored
+    traceback.StackSummary.format_frame_summary = lambda _, frame, **options: f"  in {frame.name}\n"  # exceptions are stored
 
 
 def same(found: object, expected: object, what: str) -> None:

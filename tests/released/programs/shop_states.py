@@ -282,9 +282,12 @@ async def read(node: Node) -> None:
     await node.ref(User, "ann").visit()
     profile = await node.read(node.ref(User, "ann"))
     same([profile.visits, profile.address, profile.nickname], [3, Address("Main Street", 4), "annie"], "fields that have outlasted a rollback")
-    same(await node.ref(Changed, "ann").describe(), ["paid", 0, 7], "a state whose types have changed")
 
     same({key: await node.ref(File, key).get() for key in BLOBS}, BLOBS, "states with bytes")
     if HAS_VIEWS:
         rows = {"text": {"label": "text", "data": "6162"}, "binary": {"label": "binary", "data": "ab"}}
         await becomes(view, rows, 'an SQL view that had "ab" in both rows')
+
+
+async def read_without_stamp(node: Node) -> None:
+    same(await node.ref(Changed, "ann").describe(), ["paid", 0, 7], "a state whose types have changed")
