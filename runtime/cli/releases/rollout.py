@@ -300,17 +300,26 @@ class Rollout:
             if not has_code:
                 self._say(f"{worker}: finishing its work and restarting ({position} of {len(workers)})")
                 await self._wait_for_jobs(worker)
+            await self._require_still_running(workers[: position - 1])
             expected = await self._expected_actors(worker)
             self.has_switched = True
             await self._ask(worker, "switch", release=release.feature)
             await self._wait_for(worker)
             await self._wait_for_actors(worker, expected)
 
+        await self._require_still_running(workers)
         for worker in workers:
             await self._ask(self.workers[worker.name], "switch", release=release._replace(is_settled=True).feature)
         for latecomer in await self._look():  # It takes a settled release by itself.
             if latecomer.shown is not None and not latecomer.runs(self.digest) and not latecomer.member["leaving"]:
                 await self._wait_for_latecomer(latecomer)
+
+    async def _require_still_running(self, restarted: list[SeenWorker]) -> None:
+        """Keep a release from spreading that has crashed a worker since its start."""
+        await self._look()
+        for worker in restarted:
+            if not self.workers[worker.name].runs(self.digest):
+                await self._wait_for(worker)
 
     async def _wait_for_latecomer(self, worker: SeenWorker) -> None:
         with contextlib.suppress(RolloutStopped):  # It may be restarting already.
