@@ -28,7 +28,7 @@ from pydantic_core import (
     to_json,
 )
 
-from .exact_numbers import as_written, reading_numbers_of, with_written_numbers
+from .exact_numbers import as_written, reading_numbers_of, with_long_numbers_as_text, with_written_numbers
 from .foreign_types import ForeignType, foreign_type
 
 Schema = dict[str, Any]
@@ -43,6 +43,7 @@ SMALL_BODY = 1000
 _DESCRIBE = "ringcast"
 """The key in a core schema's metadata of the function that returns its JSON schema."""
 _NOT_SCHEMAS = frozenset({"config", "default", "expected", "members", "metadata", "serialization"})
+_SIMPLE_UNION = {"union", "int", "decimal", "str", "bool", "none", "literal", "function-before", "no-info"}
 _COLLECTIONS = frozenset({"dict", "frozenset", "list", "set", "tuple"})
 _RECORDS = frozenset({"dataclass", "model", "typed-dict"})
 _RUN_CODE = ("function-", "is-instance")
@@ -114,8 +115,11 @@ class JsonType:
             return {**schema, **_foreign_schema(schema["cls"], foreign)}
         if kind == "decimal":
             self._may_have_decimals = True
-            return _exact_decimal_schema(schema)
+            # Even a strict schema takes text from JSON, but not from a function.
+            return _with_input_from(as_written, {**schema, "strict": False})
         self._has_records |= kind in _RECORDS
+        if _would_round(schema):
+            return _with_input_from(with_long_numbers_as_text, schema)
         if is_in_model:
             return schema
         if "serialization" in schema:
@@ -185,10 +189,29 @@ def _writing(function: Callable[[Any], Any]) -> core_schema.SerSchema:
     return core_schema.plain_serializer_function_ser_schema(function, when_used="json")
 
 
-def _exact_decimal_schema(schema: Schema) -> Schema:
-    # Even a strict schema takes text from JSON, but not from a function.
-    inner: Any = {name: part for name, part in schema.items() if name != "ref"} | {"strict": False}
-    return dict(core_schema.no_info_before_validator_function(as_written, inner, ref=schema.get("ref")))
+def _with_input_from(function: Callable[[Any], Any], schema: Schema) -> Schema:
+    inner: Any = {name: part for name, part in schema.items() if name != "ref"}
+    return dict(core_schema.no_info_before_validator_function(function, inner, ref=schema.get("ref")))
+
+
+def _would_round(schema: Schema) -> bool:
+    """Return whether a schema could read a number for a `Decimal` before that one's rewritten schema sees it."""
+    if schema.get("custom_init"):  # The model's `__init__` validates with the schema that its class was built with.
+        return "decimal" in _kinds_in(schema["cls"].__pydantic_core_schema__)
+    if schema["type"] == "union":  # An `int` takes each number that a float rounds to a whole one.
+        return {"int", "decimal"} <= _kinds_in(schema) <= _SIMPLE_UNION
+    return False
+
+
+def _kinds_in(schema: Schema) -> set[str]:
+    kinds: set[str] = set()
+
+    def note(part: Schema, is_in_model: bool) -> Schema:
+        kinds.add(part["type"])
+        return part
+
+    _rewritten(schema, note)
+    return kinds
 
 
 def _foreign_schema(cls: type, foreign: ForeignType) -> Schema:

@@ -51,6 +51,14 @@ def amount_of(fee: Fee) -> Decimal:
 ringcast.register(Fee, name="decimals.Fee", dump=amount_of, load=Fee)
 
 
+class Refund(BaseModel):
+    positions: list[Position]
+    weight: float
+
+    def __init__(self, **fields: Any) -> None:
+        super().__init__(**fields)
+
+
 class Till(Actor, expose=True):
     @handler(read_only=True)
     async def plain(self, amount: Decimal, weights: list[float] | None = None) -> str:
@@ -59,6 +67,9 @@ class Till(Actor, expose=True):
     @handler(read_only=True)
     async def nested(self, invoice: Invoice, positions: dict[str, list[Position]], receipt: Receipt, fee: Fee) -> Any:
         return [str(one.amount) for one in (invoice, positions["1.5"][0], receipt, fee)]
+
+    async def refund(self, refund: Refund, count: int | Decimal) -> list[str]:
+        return [str(refund.positions[0].amount), str(refund.weight), str(count)]
 
     async def either(self, number: Decimal | float, text: Decimal | str, anything: Any) -> list[str]:
         return [type(one).__name__ for one in (number, text, anything)]
@@ -102,3 +113,9 @@ async def test_other_hints_still_get_a_float(web: httpx.AsyncClient) -> None:
     assert reply.json() == ["float", "str", "float"]
     problem(await post(web, "plain", '{"amount": true}'), 422)
     problem(await web.get("/Till/a/plain", params={"amount": "1", "weights": '1], "amount": [2'}), 422)
+
+
+@pytest.mark.parametrize("count", ["1.00000000000000000001", "2.5", "3"])
+async def test_digits_pass_a_models_own_init_and_a_union_with_int(web: httpx.AsyncClient, count: str) -> None:
+    refund = f'{{"positions": [{{"amount": {LONG}}}], "weight": 0.10000000000000001}}'
+    assert (await post(web, "refund", f'{{"refund": {refund}, "count": {count}}}')).json() == [LONG, "0.1", count]
