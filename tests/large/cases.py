@@ -9,8 +9,12 @@ from __future__ import annotations
 import json
 import math
 import os
+import shutil
+import subprocess
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 from unittest import mock
 from urllib.parse import urlencode, urlsplit
@@ -360,8 +364,18 @@ def deploy_to_a_new_worker(operator: Operator) -> None:
     words = ("up", "--code", "code", "--seed", operator.address, "--listen", "127.0.0.1:0", "--json")
     with operator.deployment.background(*words) as worker:
         worker.read()
-        line = f"deploy {APPLICATION} --wait {PATIENCE}"
-        deployed = operator.json(line, statements=math.inf, requests=math.inf)
+        # In this process, and from the checkout, all tests would count as the application's package.
+        laptop = operator.deployment.folder / "laptop"
+        (laptop / "tests/large").mkdir(parents=True)
+        for name in ("application.py", "size.py"):
+            shutil.copy(Path(__file__).with_name(name), laptop / "tests/large")
+        line = f"deploy {APPLICATION} --node {operator.address} --wait {PATIENCE} --timeout {PATIENCE} --json"
+        command = [sys.executable, "-m", "ringcast", *line.split()]
+        with operator.budget("deploy", statements=math.inf, requests=math.inf):
+            done = subprocess.run(command, cwd=laptop, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+        operator.used.add("deploy")
+        deployed = json.loads(done.stdout)
         assert [one["release"] for one in deployed["workers"]] == [deployed["release"]]
     operator.deployment.settle()
 

@@ -57,6 +57,13 @@ def collect(names: Sequence[str]) -> CollectedRelease:
         raise ConfigError(f"the release cannot be read: {error}. Make that readable, or have git ignore it") from None
 
 
+class _Package(NamedTuple):
+    """A package's folder, and the entry of the import path under which it lies."""
+
+    folder: Path
+    import_root: Path
+
+
 class _Collector:
     """The parts of one release. Its paths are relative to the import path, and have forward slashes."""
 
@@ -70,7 +77,7 @@ class _Collector:
 
     def add_packages(self) -> None:
         """Add the files of the packages, and what their further modules import, which may be further packages."""
-        added: set[Path] = set()
+        added: set[_Package] = set()
         while new := self._packages() - added:
             for package in sorted(new):
                 self._add_package(package)
@@ -79,20 +86,22 @@ class _Collector:
             sources.wanted.update(filter(None, map(_module_at, self._files)))
             self.found.refresh()
 
-    def _packages(self) -> set[Path]:
-        """Return the folders of the top-level packages to which the modules belong."""
-        packages: set[Path] = set()
+    def _packages(self) -> set[_Package]:
+        """Return the outermost packages to which the modules belong."""
+        packages: set[_Package] = set()
         for name, (_, file, is_package, _) in self.found.modules.items():
-            if depth := name.count(".") + is_package:
-                folder = Path(os.fsdecode(file)).parents[depth - 1]
-                # A package may also be loaded from a ZIP file, or under another name than its folder's.
-                if folder.name == name.partition(".")[0] and folder.is_dir():
-                    packages.add(folder)
+            depth = name.count(".") + is_package
+            folders = Path(os.fsdecode(file)).parents[:depth][::-1]
+            # A package may also be loaded from a ZIP file, or under another name than its folder's.
+            if folders and folders[0].name == name.partition(".")[0] and folders[0].is_dir():
+                # Folders without `__init__.py` around a package often hold other applications, as in a monorepo.
+                regular = (folder for folder in folders if (folder / "__init__.py").is_file())
+                packages.add(_Package(next(regular, folders[0]), folders[0].parent))
         return packages
 
-    def _add_package(self, package: Path) -> None:
-        for path, why_left_out in files_in(package):
-            relative = path.relative_to(package.parent).as_posix()
+    def _add_package(self, package: _Package) -> None:
+        for path, why_left_out in files_in(package.folder):
+            relative = path.relative_to(package.import_root).as_posix()
             if why_left_out:
                 self._left_out[relative] = why_left_out
             elif is_data_path(relative):

@@ -109,6 +109,12 @@ def test_packages_arrive_whole_with_what_their_modules_import(entry: str) -> Non
     assert installed(entry) - {"shelf_main.py"} == wanted.keys()
 
 
+def test_the_neighbours_of_a_package_in_a_plain_folder_stay() -> None:
+    wanted = {"shelf/shop/__init__.py": "", "shelf/shop/jobs.py": "", "shelf/shop/prompt.txt": ""}
+    put(wanted | {"shelf/billing/__init__.py": "", "shelf/README.md": ""})
+    assert installed("shelf.shop.jobs") == wanted.keys()
+
+
 def test_private_files_stay_and_are_listed() -> None:
     local = "# ringcast: local\r\nKEY = 'password'"
     put({"shelf/__init__.py": "", "shelf/keys.py": local, "shelf/keys.py~": local, "shelf/.env": "password"})
