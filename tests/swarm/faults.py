@@ -8,6 +8,7 @@ Light faults come all the time beside the rounds, and each kind beside the other
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Coroutine
 from dataclasses import replace
 from functools import partial
@@ -52,6 +53,12 @@ async def _serve_later(seconds: float, node: Node) -> None:
     asyncio.get_running_loop().call_later(seconds, node._instance.declare_serving)
 
 
+async def _begin_no_jobs(seconds: float, node: Node) -> None:
+    line = node._parts.workers.job_line
+    line.pause()
+    asyncio.get_running_loop().call_later(seconds, line.resume)
+
+
 class Faults:
     """Injects the faults that are switched on, for some seconds."""
 
@@ -68,7 +75,19 @@ class Faults:
     async def run(self) -> None:
         """Return when the last fault has healed."""
         dates = [self._dates()] if DATE in record.on else []
-        await asyncio.gather(self._rounds(), *(self._light(kind) for kind in LIGHT if kind in record.on), *dates)
+        job_waits = [self._job_waits()] if "job_waits" in record.on else []
+        light = (self._light(kind) for kind in LIGHT if kind in record.on)
+        await asyncio.gather(self._rounds(), *light, *dates, *job_waits)
+
+    async def _job_waits(self) -> None:
+        c, rng = self._c, record.random("job_waits")
+        while (pause := rng.uniform(0.5, 3.0)) < self._end - c.now:
+            await asyncio.sleep(pause)
+            node, seconds = rng.choice(c.running), rng.choice([0.05, 0.5, 2.0])
+            record.faults.append(Fault(c.now, "job_wait", node.name, seconds=seconds))
+            with contextlib.suppress(Exception):  # The node may be ending.
+                await node.run(partial(_begin_no_jobs, seconds))
+            await asyncio.sleep(seconds)
 
     async def _dates(self) -> None:
         c, rng = self._c, record.random(DATE)

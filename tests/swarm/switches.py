@@ -64,6 +64,7 @@ FEATURES = {
     "functions": 0.3,  # @job
     "fleet": 0.35,  # bursts of plain functions on workers of one process, so that jobs move
     "early_starts": 0.3,  # backlogs of brief plain functions, which pass their slots on
+    "job_waits": 0.4,  # a node begins no job for a while, as when `deploy` waits for its running ones
     "job_actors": 0.3,  # each @job gets an actor, also a short one
     "shares_commit": 0.4,  # for the durable actors
     "indexes": 0.3,
