@@ -49,6 +49,7 @@ from .control import Control
 from .default_store import DefaultStore
 from .handover import hand_over, wait_out_lease_gap
 from .hosting import hosted_with
+from .lent_file import remember_lent_file, require_lent_file
 from .node_requests import ControlledNode, NodeRequests
 from .pending_work import reporting_pending_work
 from .providers import Providers
@@ -265,6 +266,7 @@ class NodeInstance:
         if self.http is not None:  # early, so that probes are answered during the other steps
             self.http.open(self)
         await self.providers.open()
+        require_lent_file(self.options)
         await self.parts.durable.start(classes)
         if is_serving:  # A script may import a durable class that it never calls.
             self._require_fit_store()
@@ -273,6 +275,7 @@ class NodeInstance:
             self.membership.wait_longer_for_address()
 
         await self.membership.start(row, self.parts.store.remember_lender)
+        remember_lent_file(self.options)
         await first_view
         with contextlib.suppress(TimeoutError):  # the node is a member even if no majority grants a lease yet
             async with asyncio.timeout(self.parts.profile.lease):
