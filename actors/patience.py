@@ -1,7 +1,8 @@
 """Tells which code is *patient*: its calls and its requests to the store wait for as long as the lender is away.
 
 The function of a job or of a workflow's step is patient, because giving up would repeat or lose its work. So is a
-handler that such code waits for, which learns of that from the last entry of its call chain.
+handler that such code waits for, which learns of that from the last entry of its call chain. A call from `submit` has
+no chain, so there its automatic key tells.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from .ref import CallOptions
 from .turn import ChainEntry, running_turn
@@ -36,9 +37,15 @@ def is_patient() -> bool:
     if is_patient_function.get():
         return True
     turn = running_turn()
-    if turn is None or not turn.envelope.chain:
-        return False
-    return turn.envelope.chain[-1][0] == PATIENT_CALL and bool(turn.cell.is_running(turn.number))
+    return turn is not None and is_patient_call(turn.envelope) and bool(turn.cell.is_running(turn.number))
+
+
+def is_patient_call(envelope: Any) -> bool:
+    """Return whether patient code waits for the reply to the message in one of the runtime's envelopes."""
+    if envelope.chain and envelope.chain[-1][0] == PATIENT_CALL:
+        return True
+    key = getattr(envelope.reply_to, "key", None)  # The reply target of a call with an idempotency key has that key.
+    return isinstance(key, str) and key.startswith(AUTOMATIC_KEY)
 
 
 class Patiently:

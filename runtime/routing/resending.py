@@ -39,7 +39,7 @@ _HEAD_BYTES = 1 << 16
 
 
 def may_run_again(call: OutstandingCall) -> bool:
-    """Return whether a call is safe to resend: it is read-only, or durable and has an idempotency key."""
+    """Return whether the router resends a call: it is read-only, or durable and has a key from the program."""
     message = call.message
     sent = call.outbound
     if sent is None:
@@ -57,7 +57,7 @@ def may_run_again(call: OutstandingCall) -> bool:
     if frame_type != REQUEST_X:
         return False
     *_, idempotency_key = options
-    # The program has not asked for repetitions of a call with an automatic key, so a lost connection is no reason.
+    # A call with an automatic key is resent by its `PatientCall` alone, which keeps the order of the calls.
     return idempotency_key is not None and not idempotency_key.startswith(AUTOMATIC_KEY)
 
 

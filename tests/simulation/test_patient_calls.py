@@ -27,8 +27,11 @@ from ringcast import (
     own_node,
     start,
     submit,
+    tell,
     using,
 )
+from ringcast.actors.turn import running_turn
+from ringcast.runtime.durable.access.borrowing import patient_calls
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
 from tests.borrowing import simulated_lending
 
@@ -56,6 +59,14 @@ class Index(DurableActor[list[int]], name="patient.Index"):
         await self.context.save()
         await asyncio.sleep(10)
         self.state.append(-number)
+
+    async def add_all(self, numbers: list[int]) -> None:
+        self.state += numbers
+
+    async def has_key(self) -> bool:
+        turn = running_turn()
+        assert turn is not None
+        return hasattr(turn.envelope.reply_to, "key")
 
     async def rest(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -171,6 +182,42 @@ def tell_late() -> None:
     node.tell(node.ref(DeskIndex, "all").add, 1)
 
 
+@job(name="patient.submit_many", tries=1, placement=ON_DESK)
+async def submit_many(cls: str) -> None:
+    index = own_node().ref(globals()[cls], "all")
+    calls = []
+    for number in range(40):
+        calls.append(submit(index.add, number))
+        await asyncio.sleep(0.5)
+    await asyncio.gather(*calls)
+
+
+@job(name="patient.mix", tries=1, placement=ON_DESK)
+async def mix() -> list[int]:
+    await asyncio.sleep(20)
+    index = own_node().ref(DeskIndex, "all")
+    submit(index.add, -1).cancel()
+    first = submit(index.add, 1)
+    cancelled = submit(index.add, -2)
+    second = submit(index.add, 2)
+    await asyncio.sleep(1)
+    cancelled.cancel()
+    await tell(index.add, 3)
+    await index.add(4)
+    await asyncio.gather(first, second)
+    return await index.look()
+
+
+@job(name="patient.change_argument", tries=1, placement=ON_DESK)
+async def change_argument() -> None:
+    await asyncio.sleep(3)
+    numbers = [1]
+    call = asyncio.create_task(own_node().ref(HubIndex, "all").add_all(numbers))
+    await asyncio.sleep(0.1)
+    numbers.append(2)
+    await call
+
+
 @pytest.fixture(autouse=True)
 def _lending() -> Iterator[None]:
     began.clear()
@@ -194,9 +241,9 @@ async def begin(desk: ClusterNode, function: Any, *args: Any, **kwargs: Any) -> 
     return lambda: desk.run(lambda node: node.job_handle(function, id).result())
 
 
-async def reboot(c: Cluster, hub: ClusterNode, fault: str = "power_off") -> None:
+async def reboot(c: Cluster, hub: ClusterNode, fault: str = "power_off", absence: float = ABSENCE) -> None:
     await getattr(c, fault)(hub)
-    await asyncio.sleep(ABSENCE)
+    await asyncio.sleep(absence)
     await c.start(hub)
     await c.settled()
 
@@ -269,11 +316,11 @@ async def test_a_call_that_the_hub_has_saved_but_not_answered_is_applied_once() 
     async with cluster(0, store=None, hosts=[__name__]) as c:
         hub, desk = await lab(c)
         short = await begin(desk, call_once, "HubIndex", "add", 1, after=5)
-        long = await begin(desk, call_once, "HubIndex", "add_with_long_reply", 2, after=5.1)
+        long = await begin(desk, call_once, "HubIndex", "add_with_long_reply", 2, after=5.4)
         await asyncio.sleep(4.9)
         for node in c.nodes[1:]:
             await c.cut(hub, node)
-        await asyncio.sleep(0.4)
+        await asyncio.sleep(0.9)
         await c.power_off(hub)
         await c.heal()
         await asyncio.sleep(ABSENCE)
@@ -353,3 +400,53 @@ async def test_while_the_hub_is_there_the_calls_of_a_job_are_ordinary() -> None:
 
         await (await begin(desk, call_once, "DeskIndex", "add_in_two_parts", 1))()
         assert await desk.ref(DeskIndex, "all").look() == [1, -1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("absence", [3, 27, 33, ABSENCE])  # Around `ask_timeout`, only some of the calls expire.
+@pytest.mark.parametrize("cls", ["HubIndex", "DeskIndex"])
+@pytest.mark.parametrize("fault", ["leave", "power_off"])
+@simulated(limit=600)
+async def test_calls_that_overlap_keep_their_order(fault: str, cls: str, absence: float) -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, submit_many, cls)
+        await asyncio.sleep(2)
+        await reboot(c, hub, fault, absence)
+        await result()
+        assert await desk.ref(globals()[cls], "all").look() == list(range(40))
+
+
+@simulated(limit=600)
+async def test_held_calls_and_tells_keep_their_order_and_a_cancelled_call_makes_way() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, mix)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        assert await result() == [1, 2, 3, 4]
+
+
+@simulated(limit=600)
+async def test_a_call_is_sent_again_with_the_arguments_as_they_were() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, change_argument)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        await result()
+        assert await desk.ref(HubIndex, "all").look() == [1]
+
+
+@simulated(limit=600)
+async def test_a_hub_of_the_release_before_gets_no_key_when_it_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+    def release_of(member: Any) -> Any:
+        return 0 if member.labels["role"] == "hub" else patient_calls.THIS_RELEASE
+
+    monkeypatch.setattr(patient_calls, "release_of", release_of)
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, call_once, "HubIndex", "has_key", after=20)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        assert await result() is False

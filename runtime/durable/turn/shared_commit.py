@@ -155,7 +155,7 @@ class SharedCommit:
                 if not cell.queue or cell.queue[0] is not envelope:  # Its caller has cancelled it meanwhile.
                     continue
                 self._pop_from_mailbox(envelope)
-                if now > envelope.deadline:
+                if now > envelope.deadline and not cell.put_off(envelope):
                     cell.expire(envelope)
                 else:
                     await self._run_turn(envelope)

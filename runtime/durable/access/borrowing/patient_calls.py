@@ -8,6 +8,8 @@ A call without a time limit of its own waits in three ways:
 
 The last takes an idempotency key, since the actor may have run on the lender's own machine, and have saved its turn
 just before the power failed. So a call to a durable actor gets an *automatic* one; see `keyed_calls`.
+
+While a message waits to be sent, the later ones to its actor wait behind it; see `held_messages`.
 """
 
 from __future__ import annotations
@@ -16,27 +18,39 @@ import asyncio
 import copy
 import os
 from collections.abc import Awaitable, Generator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
-from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, MailboxFull, NodeStopped, StoreError, Unreachable
+from ringcast.errors import (
+    MAYBE_EXECUTED,
+    NOT_SENT,
+    CallTimeout,
+    CodecError,
+    MailboxFull,
+    NodeStopped,
+    StoreError,
+    Unreachable,
+)
 
 from .....actors.job_target import is_job_class
-from .....actors.patience import AUTOMATIC_KEY, PatientOptions, is_patient
+from .....actors.patience import AUTOMATIC_KEY, PatientOptions, is_patient, is_patient_call
 from .....actors.ref import ActorRef, CallOptions, display
 from .....actors.run_handle import FINAL
 from .....actors.run_operations import operation_name, split_operation
-from .....actors.turn import new_chain, running_turn
+from .....actors.turn import running_turn
 from .....actors.verbs import tell
 from .....discovery.window import THIS_RELEASE, release_of
 from ....activation.messages.idempotency import REPLY_TTL
-from ....links.calls import OutstandingCall, is_application_class
+from ....links.calls import SCALARS, OutstandingCall, is_application_class
 from ....routing.node_calls import FIRST_RETRY, LAST_RETRY
+from .held_messages import Addressee, HeldMessages
 
 if TYPE_CHECKING:
     from .....actors.messages import Message
     from ....activation.host import Host
+    from ....activation.messages.envelope import Envelope
     from ....routing.router import Router
     from .lender_line import LenderLine
 
@@ -50,18 +64,24 @@ LOOK_AGAIN = 1.0
 """Seconds by which the deadline of a call is put off at a time."""
 
 
+class _AttemptWithdrawn(Exception):
+    """Ends an attempt that has not left this node, because an earlier call to its actor must be sent first."""
+
+
 class PatientCalls:
     """The patient calls of a node that borrows its store.
 
     Attributes:
-        in_flight: The numbers of the attempts whose replies are awaited.
+        in_flight: The calls whose replies are awaited, by the number of their attempt.
+        held: The messages that wait to be sent.
     """
 
     def __init__(self, host: Host, router: Router, line: LenderLine) -> None:
         self.host = host
         self.router = router
         self.line = line
-        self.in_flight: set[int] = set()
+        self.in_flight: dict[int, PatientCall] = {}
+        self.held = HeldMessages()
 
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Begin a call and return what `Router.ask` does, or return None if it is no patient call."""
@@ -72,18 +92,47 @@ class PatientCalls:
     def hold_tell(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Awaitable[None] | None:
-        """Return the wait of a patient tell that could not be saved now, and so would be lost. Otherwise None."""
-        if not (self.must_hold(message) and self._is_patient(ref, message)):
+        """Return the wait of a patient tell that would be lost if it were sent now, or overtake. Otherwise None."""
+        if not (self.must_wait(ref, message) and self._is_patient(ref, message)):
             return None
         turn = running_turn()
         if turn is not None and turn.cell.transaction is not None:  # It is sent only when that turn is saved.
             return None
+        given = ref._options or _NO_OPTIONS
+        args, kwargs = self.snapshot(args, kwargs)
 
         async def tell_later() -> None:
-            await self.line.wait_for_answer()
-            await tell(getattr(ref, message.name), *args, **kwargs)
+            await self._wait_at_end_of_queue(ref, message)
+            await tell(getattr(_for_attempt(ref, given.idempotency_key), message.name), *args, **kwargs)
 
         return tell_later()
+
+    async def _wait_at_end_of_queue(self, ref: ActorRef, message: Message) -> None:
+        """Return when a new message may be sent. The caller must send it before it yields to the loop."""
+        ticket = self.held.new_ticket()
+        self.held.hold(ticket, _addressee(ref))
+        try:
+            await self.wait_until_sendable(ticket, message)
+        finally:
+            self.held.release(ticket)
+
+    async def wait_until_sendable(self, ticket: int, message: Message) -> None:
+        """Return once a held message is the first for its actor, and the lender is there if the message needs it."""
+        await self.held.wait_until_first(ticket)
+        while self.must_hold(message):
+            await self.line.wait_for_answer()
+            await self.held.wait_until_first(ticket)  # An earlier call may have failed meanwhile.
+
+    def abandon(self, number: int) -> None:
+        """Forget the call with this `PatientCall.number`, if it is held."""
+        self.held.release(-number)
+
+    def snapshot(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[tuple[Any, ...], dict[str, Any]]:
+        """Return arguments as they are now, for a message that is sent after the program may have changed them."""
+        if not SCALARS.issuperset(map(type, (*args, *kwargs.values()))):
+            with suppress(CodecError):  # Sending raises that too, unless the actor is local and needs no copy.
+                args, kwargs = self.host.codec.copy((args, kwargs))
+        return args, kwargs
 
     def put_off(self, call: OutstandingCall) -> bool:
         """Give a call whose time is over some more, if it is patient and an absence is to blame. Return whether so."""
@@ -92,9 +141,20 @@ class PatientCalls:
         call.deadline = monotonic() + LOOK_AGAIN
         return True
 
+    def put_off_queued(self, envelope: Envelope) -> bool:
+        """Like `put_off`, for a call in a mailbox of this node. If it expired there, later calls would overtake it."""
+        if not (is_patient_call(envelope) and self.excuses_delay()):
+            return False
+        envelope.deadline = monotonic() + self.router.ask_timeout
+        return True
+
     def excuses_delay(self) -> bool:
         """Return whether a patient wait whose time is over goes on. A node that leaves waits for nobody."""
         return not self.host.is_leaving and self.is_disturbed(monotonic())
+
+    def must_wait(self, ref: ActorRef, message: Message) -> bool:
+        """Return whether a new message cannot be sent now, if it is patient."""
+        return self.must_hold(message) or self.held.has_any_for(_addressee(ref))
 
     def must_hold(self, message: Message) -> bool:
         """Return whether a message would need the lender, which is known to be away."""
@@ -129,17 +189,15 @@ class PatientCall:
     def __init__(
         self, calls: PatientCalls, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> None:
-        given = ref._options or _NO_OPTIONS
-        self._key = given.idempotency_key or calls.new_key(message)
-        options = PatientOptions(None, given.detached, self._key)
-        self._ref = type(ref)(ref._caller, ref._type_name, ref._key, ref._node, options)
-        self._ref._route = ref._route
+        self._key = (ref._options or _NO_OPTIONS).idempotency_key
+        self._ref = _for_attempt(ref, self._key)
         self._calls = calls
         self._message = message
         self._args = args
         self._kwargs = kwargs
-        self._attempt: Any = None
-        """What `Router.ask` has returned for the attempt that is under way, if one is."""
+        self._ticket = calls.held.new_ticket()
+        self._attempt: OutstandingCall | None = None
+        """The future of the attempt that is under way, if one is."""
         self._began = monotonic()
         """When the latest attempt began."""
         self._in_doubt_since: float | None = None
@@ -147,31 +205,26 @@ class PatientCall:
 
     @property
     def number(self) -> int:
-        """The number of the attempt that is under way, by which it is cancelled, or 0."""
-        return int(getattr(self._attempt, "number", 0))
-
-    @property
-    def _has_reply(self) -> bool:
-        """Whether a local actor has answered the attempt at once."""
-        return isinstance(self._attempt, tuple)
+        """What `Router.abandon` cancels the call by: the number of its attempt, or its negated ticket if it is held."""
+        return -self._ticket if self._attempt is None else self._attempt.number
 
     def done(self) -> bool:
-        """Return whether there is no attempt to cancel."""
-        return not isinstance(self._attempt, OutstandingCall) or self._attempt.done()
+        """Return whether there is nothing to cancel."""
+        return self._attempt is not None and self._attempt.done()
 
-    def begin(self) -> Any:
-        """Make the first attempt now, if possible, so that calls keep their order. Return what `Router.ask` does."""
+    def begin(self) -> PatientCall | tuple[Any]:
+        """Send the call or hold it, at once, so that calls keep their order. Return what `Router.ask` does."""
         calls = self._calls
-        if not calls.must_hold(self._message):
+        if not calls.must_wait(self._ref, self._message):
             try:
-                self._send()
+                if (reply := self._send()) is not None:
+                    return reply
             except _FAILURES:
                 if not calls.is_disturbed(self._began):
                     raise
-            if self._has_reply:
-                return self._attempt
-        if new_chain.get() or self._attempt is None:  # The caller may go on, and change the arguments.
-            self._args, self._kwargs = calls.router.isolate((self._args, self._kwargs))
+        self._args, self._kwargs = calls.snapshot(self._args, self._kwargs)
+        if self._attempt is None:
+            calls.held.hold(self._ticket, _addressee(self._ref))
         return self
 
     def __await__(self) -> Generator[Any, None, Any]:
@@ -179,50 +232,81 @@ class PatientCall:
         return self._until_answered().__await__()
 
     async def _until_answered(self) -> Any:
-        calls = self._calls
-        if self._attempt is None:
-            await calls.line.wait_for_answer()
         pauses = delays(FIRST_RETRY, LAST_RETRY)
-        while True:
-            try:
-                return await self._reply()
-            except _FAILURES as error:
-                self._attempt = None
-                if not await self._may_send_again(error):
-                    if error.certainty is NOT_SENT and self._in_doubt_since is not None:
-                        raise _in_doubt(error) from error
-                    raise
-            await asyncio.sleep(next(pauses))
+        try:
+            while True:
+                try:
+                    return await self._reply()
+                except _AttemptWithdrawn:
+                    self._hold_again()
+                except _FAILURES as error:
+                    self._hold_again()
+                    if not await self._may_send_again(error):
+                        if error.certainty is NOT_SENT and self._in_doubt_since is not None:
+                            raise _in_doubt(error) from error
+                        raise
+                    await asyncio.sleep(next(pauses))
+        finally:
+            self._calls.held.release(self._ticket)
 
-    def _send(self) -> None:
+    def _hold_again(self) -> None:
+        """Take the call's old place among the held ones, and take back the later calls that have not left this node."""
+        calls = self._calls
+        actor = _addressee(self._ref)
+        calls.held.hold(self._ticket, actor)
+        if not calls.held.is_first(self._ticket):  # The first has taken them back.
+            return
+        for other in calls.in_flight.values():
+            if other._ticket > self._ticket and _addressee(other._ref) == actor:
+                other._withdraw()
+
+    def _withdraw(self) -> None:
+        """End an attempt that waits in its route. It would be sent as soon as the actor's node is back."""
+        attempt = self._attempt
+        if attempt is not None and not attempt.done() and attempt.is_waiting and not attempt.repeats:
+            attempt.set_exception(_AttemptWithdrawn())
+            self._calls.router.abandon(attempt.number)
+
+    def _send(self) -> tuple[Any] | None:
+        """Begin an attempt. If a local actor answers at once, return the reply in a tuple of one."""
+        calls = self._calls
         turn = running_turn()
         now = monotonic()
-        if turn is not None and self._calls.is_disturbed(self._began):
+        if turn is not None and calls.is_disturbed(self._began):
             # The caller of this handler has not counted the absence, so there is time left for the call.
-            turn.envelope.deadline = max(turn.envelope.deadline, now + self._calls.router.ask_timeout)
+            turn.envelope.deadline = max(turn.envelope.deadline, now + calls.router.ask_timeout)
         self._began = now
-        self._attempt = self._calls.router.ask(self._ref, self._message, self._args, self._kwargs)
+        sent = calls.router.ask(self._ref_with_key(), self._message, self._args, self._kwargs)
+        calls.held.release(self._ticket)
+        if isinstance(sent, tuple):
+            return sent
+        self._attempt = sent
+        if number := sent.number:  # A `HeldCall` has none, and is no future.
+            calls.in_flight[number] = self
+            sent.add_done_callback(lambda _: calls.in_flight.pop(number))
+        return None
+
+    def _ref_with_key(self) -> ActorRef:
+        """Return the ref for the next attempt. The key is chosen this late because it depends on the members."""
+        if self._key is None:
+            self._key = self._calls.new_key(self._message)
+            self._ref = _for_attempt(self._ref, self._key)
+        return self._ref
 
     async def _reply(self) -> Any:
         """Return the reply to the attempt that is under way, or to a new one."""
         if self._attempt is None:
             if self._in_doubt_since is not None and self._enqueues_job and await self._has_job():
                 return [self._ref._key, self._ref._key]
-            self._send()
-        return await self._end_of_attempt()
-
-    async def _end_of_attempt(self) -> Any:
-        if self._has_reply:
-            return self._attempt[0]
-        number = self.number
-        self._calls.in_flight.add(number)
+            await self._calls.wait_until_sendable(self._ticket, self._message)
+            if (reply := self._send()) is not None:
+                return reply[0]
+        assert self._attempt is not None
         try:
             return await self._attempt
         except Exception:
             self._attempt = None  # It holds the exception, whose traceback holds this object.
             raise
-        finally:
-            self._calls.in_flight.discard(number)
 
     async def _may_send_again(self, error: _Failure) -> bool:
         """Return whether an absence may have caused an error, and a repetition is safe. If so, wait for the lender."""
@@ -259,6 +343,18 @@ class PatientCall:
     async def _has_job(self) -> bool:
         handler, _ = split_operation(self._message.name)
         return await getattr(self._ref, operation_name(handler, "status"))(self._ref._key) is not None
+
+
+def _addressee(ref: ActorRef) -> Addressee:
+    return ref._type_name, ref._key
+
+
+def _for_attempt(ref: ActorRef, key: str | None) -> ActorRef:
+    """Return a copy of a ref whose messages the router sends at once, with an idempotency key if one is given."""
+    options = PatientOptions(None, (ref._options or _NO_OPTIONS).detached, key)
+    for_attempt = type(ref)(ref._caller, ref._type_name, ref._key, ref._node, options)
+    for_attempt._route = ref._route
+    return for_attempt
 
 
 def _in_doubt(error: _Failure) -> _Failure:
