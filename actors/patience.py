@@ -23,6 +23,10 @@ PATIENT_ENTRY: Final[ChainEntry] = (PATIENT_CALL, "", 0, 0)
 AUTOMATIC_KEY: Final = "ringcast:patient:"
 """Begins the idempotency key that a patient call gets if it has none."""
 
+FIRST_ATTEMPT: Final = "!"
+"""Follows an automatic key that has never been sent before, so that no reply can be stored under it. It is no part of
+the key."""
+
 is_patient_function: ContextVar[bool] = ContextVar("ringcast_patient_function", default=False)
 """Whether the running code is the function of a job or of a step."""
 

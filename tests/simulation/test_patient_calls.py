@@ -20,6 +20,7 @@ from ringcast import (
     Node,
     RunCancelled,
     StoreError,
+    WrongArguments,
     current_job,
     current_run,
     handler,
@@ -78,9 +79,22 @@ class Index(DurableActor[list[int]], name="patient.Index"):
     async def add_later(self, number: int) -> None:
         await self.context.step("add", self.add, number)
 
+    @handler(resumable=True)
+    async def add_and_rest(self, number: int) -> int:
+        await self.context.step("add", self.add, number)
+        await self.context.step("rest", self.rest, 4)
+        return number
+
 
 class HubIndex(Index, name="patient.HubIndex", placement=Labels(role="hub")):
-    pass
+    async def pass_on(self, is_steady: bool) -> None:
+        began["runs of pass_on"] += 1
+        index = self.context.ref(DeskIndex, "all")
+        number = 1 if is_steady else began["runs of pass_on"]
+        await index.add(number)
+        await index.add(number)
+        await asyncio.sleep(4)
+        self.state.append(number)
 
 
 class DeskIndex(Index, name="patient.DeskIndex", placement=ON_DESK):
@@ -216,6 +230,16 @@ async def change_argument() -> None:
     await asyncio.sleep(0.1)
     numbers.append(2)
     await call
+
+
+@job(name="patient.time_calls", tries=1, placement=ON_DESK)
+async def time_calls(cls: str, method: str, argument: Any) -> float:
+    call = getattr(own_node().ref(globals()[cls], "all"), method)
+    await call(argument)
+    before = current[0].now
+    for _ in range(10):
+        await call(argument)
+    return (current[0].now - before) / 10
 
 
 @pytest.fixture(autouse=True)
@@ -450,3 +474,54 @@ async def test_a_hub_of_the_release_before_gets_no_key_when_it_returns(monkeypat
         await asyncio.sleep(2)
         await reboot(c, hub)
         assert await result() is False
+
+
+@simulated(limit=600)
+async def test_a_handler_that_runs_again_on_the_hub_has_its_own_calls_applied_once() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, call_once, "HubIndex", "pass_on", True)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        await result()
+        assert began["runs of pass_on"] == 2
+        assert await desk.ref(DeskIndex, "all").look() == [1, 1]
+        assert await desk.ref(HubIndex, "all").look() == [1]
+
+
+@simulated(limit=600)
+async def test_a_handler_that_runs_again_cannot_repeat_a_call_with_other_arguments() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, call_once, "HubIndex", "pass_on", False)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        with pytest.raises(WrongArguments, match="the calling handler runs again"):
+            await result()
+        assert await desk.ref(DeskIndex, "all").look() == [1, 1]
+
+
+@pytest.mark.parametrize("cls", ["HubIndex", "DeskIndex"])
+@simulated(limit=600)
+async def test_the_call_of_a_workflow_waits_and_has_one_run(cls: str) -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, call_once, cls, "add_and_rest", 1)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        assert await result() == 1
+        assert began["add_and_rest"] == 1
+        assert await desk.ref(globals()[cls], "all").look() == [1]
+
+
+@simulated(limit=600)
+async def test_a_first_attempt_does_not_look_for_a_stored_reply() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        _, desk = await lab(c)
+        await c.degrade_store(delay=0.1)
+        result = await begin(desk, time_calls, "DeskIndex", "add", 1)
+        in_job = await result()
+        before = c.now
+        for _ in range(10):
+            await desk.ref(DeskIndex, "all").add(1)
+        assert in_job < 1.3 * (c.now - before) / 10

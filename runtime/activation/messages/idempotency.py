@@ -23,7 +23,7 @@ from ringcast._error_phrases import KEY_REUSED
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, CodecError, WrongArguments
 
-from ....actors.patience import AUTOMATIC_KEY
+from ....actors.patience import AUTOMATIC_KEY, FIRST_ATTEMPT
 from ....actors.turn import STEP_ASK
 from .envelope import ClientReplyTarget, Envelope, ReplyTarget, Sealer
 from .retried_arguments import is_retry
@@ -75,6 +75,9 @@ def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) ->
         cast("IdempotentCall", reply_to).move_to(cache)
         return False
 
+    is_first_attempt = once.startswith(AUTOMATIC_KEY) and once.endswith(FIRST_ATTEMPT)
+    if is_first_attempt:
+        once = once.removesuffix(FIRST_ATTEMPT)
     cache_key = (envelope.message.name, once)
     # A digest is enough to tell a retry from a reused key, and a client's arguments may be large.
     digest = codec.digest([list(envelope.args), envelope.kwargs or {}])
@@ -84,9 +87,20 @@ def apply_key(cell: Cell, envelope: Envelope, once: str | None, codec: Codec) ->
         return True
     make_room(cache)
     first_call = IdempotentCall(cache, cache_key, digest, reply_to, envelope.number, codec.copy)
+    first_call.is_first_attempt = is_first_attempt
     cache[cache_key] = first_call
     envelope.reply_to = first_call
     return False
+
+
+def other_arguments(key: str) -> str:
+    """Return why a call is refused whose key was first used with other arguments."""
+    if not key.startswith(AUTOMATIC_KEY):
+        return OTHER_ARGUMENTS
+    return (
+        "the calling handler runs again, because the machine with the store was away, and has made this call before "
+        "with other arguments. That call counts: check the actor's state before you call it again"
+    )
 
 
 def make_room(cache: ReplyCache) -> None:
@@ -140,6 +154,7 @@ class IdempotentCall:
         arguments: The digest of the first call's arguments.
         peer: The id of the first caller's node.
         is_done: Whether the handler has returned, so that duplicates are answered at once.
+        is_first_attempt: Whether the key is automatic, and certainly has no stored reply yet.
         expires: The monotonic time after which the key counts as unused.
     """
 
@@ -149,11 +164,13 @@ class IdempotentCall:
         "_cache_key",
         "_copy",
         "_dismissed",
+        "_nested_calls",
         "_value",
         "_waiting",
         "arguments",
         "expires",
         "is_done",
+        "is_first_attempt",
         "key",
         "peer",
     )
@@ -183,6 +200,8 @@ class IdempotentCall:
         self.arguments = _arguments_digest(arguments, reply_to)
         self.peer = reply_to.peer
         self.is_done = False
+        self.is_first_attempt = False
+        self._nested_calls: dict[str, int] | None = None
         self.expires = monotonic() + REPLY_TTL
         self._value: Any = None
         self._waiting = [(reply_to, number)]
@@ -193,6 +212,14 @@ class IdempotentCall:
         """Enter a call that has not run yet into the cache of the activation that takes it over."""
         self._cache = cache
         cache.setdefault(self._cache_key, self)
+        self.is_first_attempt = False  # A later attempt may have overtaken it.
+
+    def count_nested_call(self, callee: str) -> int:
+        """Count a call that the handler makes, and return how many it has made to that callee, this one included."""
+        if self._nested_calls is None:
+            self._nested_calls = {}
+        count = self._nested_calls[callee] = self._nested_calls.get(callee, 0) + 1
+        return count
 
     def forget(self) -> None:
         """Remove this call from the cache, unless a later call has taken its key."""
@@ -220,7 +247,7 @@ class IdempotentCall:
         )
         if not is_same_call:
             method = envelope.message.name
-            what = f"{actor}.{method}: {OTHER_ARGUMENTS}"
+            what = f"{actor}.{method}: {other_arguments(self.key)}"
             reply_to.fail(number, WrongArguments(what, certainty=NOT_SENT, actor=actor, method=method))
         elif self.is_done:
             self._answer(reply_to, number, self._value)

@@ -25,7 +25,7 @@ from ringcast.errors import EXECUTED, CallError, CodecError, MailboxFull, WrongA
 
 from ....actors.patience import AUTOMATIC_KEY
 from ...activation.messages.envelope import Envelope
-from ...activation.messages.idempotency import OTHER_ARGUMENTS, REPLY_TTL, IdempotentCall, is_step_ask
+from ...activation.messages.idempotency import REPLY_TTL, IdempotentCall, is_step_ask, other_arguments
 from ...activation.messages.retried_arguments import is_retry
 from ...stores import Reply
 from ..rows.row_names import reply_key
@@ -37,8 +37,8 @@ from .transaction import transact
 if TYPE_CHECKING:
     from .cell import TransactionalCell
 
-AUTOMATIC_REPLY_BYTES_MAX = 64 << 10
-"""The largest reply that is stored under an automatic key."""
+AUTOMATIC_REPLY_BYTES_MAX = 2 << 10
+"""The largest reply that is stored under an automatic key. It is small, since each stays a day and few are read."""
 
 
 async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> Any:
@@ -74,7 +74,8 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
 
     # The row often knows that it has no such reply, which saves a read. It does not know that of a step's receipt, or
     # of a reply under another name of a renamed handler.
-    if step is not None or cell.row.may_have_reply(key) or method in cell.actor_class.actor.aliases:
+    may_have_reply = step is not None or cell.row.may_have_reply(key) or method in cell.actor_class.actor.aliases
+    if may_have_reply and not _has_new_key(cell, reply_to):
         found = await stored_reply(cell, reply_to, envelope)
         if found is not None:
             return found[0]
@@ -86,6 +87,11 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
         lift_deadline(envelope, step)
     handling = run_at_most_once(step) if step is not None and step.once else cell.invoke(envelope)
     return await transact(cell, handling, envelope, encode_reply)
+
+
+def _has_new_key(cell: TransactionalCell, reply_to: IdempotentCall) -> bool:
+    """Return whether a call's key has just been made up, and no write with an unknown outcome can have stored it."""
+    return reply_to.is_first_attempt and not cell.row.is_stale
 
 
 async def _run_with_automatic_key(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> Any:
@@ -145,7 +151,7 @@ async def prefetch_replies(cell: TransactionalCell, envelopes: list[Envelope]) -
         if not isinstance(envelope.reply_to, IdempotentCall):  # It has no idempotency key.
             continue
         key = reply_key(envelope.message.name, envelope.reply_to.key)
-        if cell.row.may_have_reply(key):
+        if cell.row.may_have_reply(key) and not _has_new_key(cell, envelope.reply_to):
             reply_keys.append(key)
         if StepAsk.of(envelope) is not None:
             receipt_keys.append(receipt_item(envelope.reply_to.key))
@@ -256,4 +262,4 @@ def repeats_call(
         return True
     if name != envelope.message.name:
         return False
-    raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{name}: {OTHER_ARGUMENTS}")
+    raise cell.error(WrongArguments, envelope.message, f"{cell.name}.{name}: {other_arguments(reply_to.key)}")

@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import asyncio
 import copy
-import os
 from collections.abc import Awaitable, Generator
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -35,7 +34,7 @@ from ringcast.errors import (
 )
 
 from .....actors.job_target import is_job_class
-from .....actors.patience import AUTOMATIC_KEY, PatientOptions, is_patient, is_patient_call
+from .....actors.patience import FIRST_ATTEMPT, PatientOptions, is_patient, is_patient_call
 from .....actors.ref import ActorRef, CallOptions, display
 from .....actors.run_handle import FINAL
 from .....actors.run_operations import operation_name, split_operation
@@ -44,6 +43,7 @@ from .....actors.verbs import tell
 from .....discovery.window import THIS_RELEASE, release_of
 from ....activation.messages.idempotency import REPLY_TTL
 from ....links.calls import SCALARS, OutstandingCall, is_application_class
+from ....routing.automatic_keys import nested_key, random_key, takes_automatic_key
 from ....routing.node_calls import FIRST_RETRY, LAST_RETRY
 from .held_messages import Addressee, HeldMessages
 
@@ -172,15 +172,17 @@ class PatientCalls:
             return False
         return is_patient() and is_application_class(message.class_name)
 
-    def new_key(self, message: Message) -> str | None:
+    def new_key(self, ref: ActorRef, message: Message) -> str | None:
         """Return an automatic idempotency key, or None if one would change what the handler does."""
-        options = message.options
-        if not message.is_transaction or message.is_side or options.resumable or options.cancellable:
+        turn = running_turn()
+        if turn is not None and (key := nested_key(turn, ref, message)) is not None:
+            return key
+        if not takes_automatic_key(message):
             return None
         # A node of 0.12 would treat it like the program's own key, and refuse a reply that it cannot store. Until 0.14.
         if any(release_of(member) < THIS_RELEASE for member in self.host.members.values()):
             return None
-        return AUTOMATIC_KEY + os.urandom(12).hex()
+        return random_key()
 
 
 class PatientCall:
@@ -288,10 +290,13 @@ class PatientCall:
 
     def _ref_with_key(self) -> ActorRef:
         """Return the ref for the next attempt. The key is chosen this late because it depends on the members."""
-        if self._key is None:
-            self._key = self._calls.new_key(self._message)
-            self._ref = _for_attempt(self._ref, self._key)
-        return self._ref
+        if self._key is not None:
+            return _for_attempt(self._ref, self._key)
+        new_key = self._calls.new_key(self._ref, self._message)
+        if new_key is None:
+            return self._ref
+        self._key = new_key.removesuffix(FIRST_ATTEMPT)
+        return _for_attempt(self._ref, new_key)
 
     async def _reply(self) -> Any:
         """Return the reply to the attempt that is under way, or to a new one."""

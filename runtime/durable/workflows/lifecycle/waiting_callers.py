@@ -16,6 +16,7 @@ from ringcast.errors import MAYBE_EXECUTED
 
 from ....activation.messages.call_errors import timed_out
 from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
+from .....actors.patience import AUTOMATIC_KEY
 from ....activation.messages.idempotency import IdempotentCall, callers_of
 from .run import WorkflowRun
 
@@ -75,7 +76,7 @@ class WaitingCallers:
             assert reply_to is not None
             if error is not None:
                 reply_to.fail(envelope.number, error)
-            elif run.unstored is not None and isinstance(reply_to, IdempotentCall):
+            elif run.unstored is not None and _has_key_of_program(reply_to):
                 # The result could not be stored, so a retry with this idempotency key would get that error. The first
                 # call gets the same, or the two would disagree.
                 reply_to.fail(envelope.number, run.unstored)
@@ -137,6 +138,11 @@ class WaitingCallers:
             place = f"running on node {self._cell.host.node_id}, where its run goes on"
             reply_to.fail(number, timed_out(self._cell, envelope.message, MAYBE_EXECUTED, place))
         return True
+
+
+def _has_key_of_program(reply_to: ReplyTarget) -> bool:
+    """Return whether a call has an idempotency key that is not automatic. An automatic one must not make it fail."""
+    return isinstance(reply_to, IdempotentCall) and not reply_to.key.startswith(AUTOMATIC_KEY)
 
 
 def withdraw_early(cell: TransactionalCell, reply_to: ReplyTarget, number: int) -> None:
