@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from functools import partial
 from typing import Any
 
@@ -63,6 +63,10 @@ class Index(DurableActor[list[int]], name="patient.Index"):
 
     async def add_all(self, numbers: list[int]) -> None:
         self.state += numbers
+
+    @handler(read_only=True)
+    async def items(self) -> AsyncIterator[int]:
+        yield len(self.state)
 
     async def has_key(self) -> bool:
         turn = running_turn()
@@ -242,6 +246,21 @@ async def time_calls(cls: str, method: str, argument: Any) -> float:
     return (current[0].now - before) / 10
 
 
+@job(name="patient.read_stream", tries=1, placement=ON_DESK)
+async def read_stream() -> list[int]:
+    began["stream"] += 1
+    await asyncio.sleep(20)
+    return [item async for item in own_node().ref(DeskIndex, "inactive").items()]
+
+
+@job(name="patient.give_up", tries=1, placement=ON_DESK)
+async def give_up() -> str:
+    await asyncio.sleep(10)
+    with pytest.raises(StoreError) as raised:
+        await using(own_node().ref(DeskIndex, "all"), timeout=40).add(2)
+    return str(raised.value)
+
+
 @pytest.fixture(autouse=True)
 def _lending() -> Iterator[None]:
     began.clear()
@@ -373,14 +392,13 @@ async def test_the_limits_of_a_job_and_of_a_call_still_hold() -> None:
         hub, desk = await lab(c)
         enqueued = c.now
         of_job = await begin(desk, hurried)
-        of_call = await begin(desk, call_once, "DeskIndex", "add", 2, after=10, limit=40)
+        of_call = await begin(desk, give_up)
         await asyncio.sleep(2)
         await reboot(c, hub)
         with pytest.raises(CallTimeout, match="its timeout of 40"):
             await of_job()
         assert began["ended at"] < enqueued + 42
-        with pytest.raises(StoreError, match="waiting for node"):
-            await of_call()
+        assert "waiting for node" in await of_call()
         assert await desk.ref(DeskIndex, "all").look() == []
 
 
@@ -525,3 +543,25 @@ async def test_a_first_attempt_does_not_look_for_a_stored_reply() -> None:
         for _ in range(10):
             await desk.ref(DeskIndex, "all").add(1)
         assert in_job < 1.3 * (c.now - before) / 10
+
+
+@simulated(limit=600)
+async def test_a_stream_is_opened_when_the_hub_is_back() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, read_stream)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        assert await result() == [0]
+        assert began["stream"] == 1
+
+
+@simulated(limit=600)
+async def test_a_call_that_gives_up_on_the_store_uses_no_try_of_its_job() -> None:
+    async with cluster(0, store=None, hosts=[__name__]) as c:
+        hub, desk = await lab(c)
+        result = await begin(desk, call_once, "DeskIndex", "add", 2, after=10, limit=40)
+        await asyncio.sleep(2)
+        await reboot(c, hub)
+        assert await result() == 2
+        assert await desk.ref(DeskIndex, "all").look() == [2]

@@ -107,6 +107,15 @@ class PatientCalls:
 
         return tell_later()
 
+    async def hold_stream(self, ref: ActorRef, message: Message) -> None:
+        """Return when a stream may be opened. It is never sent again, so even a read-only one waits for the lender."""
+        if not self._is_patient(ref, message):
+            return
+        if self.line.is_away and message.is_transaction:  # Its actor may have to be loaded.
+            await self.line.wait_for_answer()
+        if self.must_wait(ref, message):
+            await self._wait_at_end_of_queue(ref, message)
+
     async def _wait_at_end_of_queue(self, ref: ActorRef, message: Message) -> None:
         """Return when a new message may be sent. The caller must send it before it yields to the loop."""
         ticket = self.held.new_ticket()

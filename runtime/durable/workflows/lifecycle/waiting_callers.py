@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED
 
+from .....actors.patience import AUTOMATIC_KEY
 from ....activation.messages.call_errors import timed_out
 from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
-from .....actors.patience import AUTOMATIC_KEY
 from ....activation.messages.idempotency import IdempotentCall, callers_of
 from .run import WorkflowRun
 
