@@ -53,7 +53,7 @@ class Index(DurableActor[list[int]], name="patient.Index"):
 
     async def add_with_long_reply(self, number: int) -> bytes:
         self.state.append(number)
-        return bytes(1 << 20)
+        return bytes(4 << 10)
 
     async def add_in_two_parts(self, number: int) -> None:
         self.state.append(number)

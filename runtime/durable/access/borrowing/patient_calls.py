@@ -18,7 +18,7 @@ import asyncio
 import copy
 from collections.abc import Awaitable, Generator
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
@@ -140,7 +140,7 @@ class PatientCalls:
         """Return arguments as they are now, for a message that is sent after the program may have changed them."""
         if not SCALARS.issuperset(map(type, (*args, *kwargs.values()))):
             with suppress(CodecError):  # Sending raises that too, unless the actor is local and needs no copy.
-                args, kwargs = self.host.codec.copy((args, kwargs))
+                return cast("tuple[tuple[Any, ...], dict[str, Any]]", self.host.codec.copy((args, kwargs)))
         return args, kwargs
 
     def put_off(self, call: OutstandingCall) -> bool:
