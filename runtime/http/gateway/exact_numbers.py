@@ -12,7 +12,7 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from decimal import Decimal
 from functools import cached_property
-from typing import Any, cast
+from typing import cast
 
 _STRING_OR_NUMBER = re.compile(rb'"(?:[^"\\]++|\\.)*+"?|-?\d++((?:\.\d++)?(?:[eE][-+]?\d++)?)', re.DOTALL)
 """The group is empty or unset for all but the numbers that become floats."""
@@ -69,12 +69,12 @@ def as_written(value: object) -> object:
     return numbers.digits_of(value) if type(value) is float and numbers is not None else value
 
 
-def with_long_numbers_as_text(value: Any) -> Any:
+def with_long_numbers_as_text(value: object) -> object:
     """Return a JSON value in which each float that has lost digits is the text that it was read from."""
-    if type(value) is dict:
-        return {name: with_long_numbers_as_text(one) for name, one in cast("dict[str, Any]", value).items()}
-    if type(value) is list:
-        return [with_long_numbers_as_text(one) for one in cast("list[Any]", value)]
+    if isinstance(value, dict):
+        return {name: with_long_numbers_as_text(one) for name, one in cast("dict[str, object]", value).items()}
+    if isinstance(value, list):
+        return [with_long_numbers_as_text(one) for one in cast("list[object]", value)]
     written = as_written(value)
     return value if written is value or _are_equal(str(written), repr(value)) else written
 
