@@ -1,15 +1,19 @@
-"""Refuses a class or job without ``name=`` that seems to have left its data behind under another name.
+"""Refuses a class or job that seems to have left its data behind under another name.
 
-Such a class is stored as ``module:qualname``. After a move or a rename it would start empty, and its first save would
-split its data for good. So a name that is new to the store is compared with those that have data. A *former name* is
-one with the same qualname in another module, or one that its module no longer defines.
+Without ``name=`` it is stored under its *default name*, ``module:qualname``. After a move or a rename it would start
+empty, and its first save would split its data for good. So a name that is new to the store is compared with those that
+have data. A *former name* is one with the same qualname in another module, or one that its module no longer defines.
 
 A name that has passed gets a row of its own, its *mark*. So the store is searched once for each new name, and a name is
 never refused later because a neighbour was removed.
+
+Adding ``name=`` changes the stored name too. The only former name is then the default name, so that check needs neither
+a search of the store nor a mark.
 """
 
 from __future__ import annotations
 
+import asyncio
 import sys
 import uuid
 from collections.abc import Iterable
@@ -26,7 +30,7 @@ from ...stores import Claim, IndexStore
 from ...stores.interfaces import RECEIPT
 from ..rows.row_format import is_only_head
 from ..rows.row_items import ONLY_FAILED
-from ..rows.row_names import actor_of_row, class_of_row, row_id
+from ..rows.row_names import actor_of_row, class_of_row, row_id, row_prefix
 from . import scan
 
 MARK = "ringcast:name"
@@ -38,10 +42,19 @@ _RECORDS_OF_NAMES = MARK, "ringcast:use"
 _ROWS_AT_ONCE = 16
 
 
-def is_unnamed(actor: ActorType) -> bool:
+def _is_unnamed(actor: ActorType) -> bool:
     """Return whether the name of a durable class's rows changes when its code moves."""
-    has_no_name = actor.options.name is None or has_default_name(actor.cls)
-    return has_no_name and traits_of(actor.name).has_own_rows
+    return actor.options.name is None or has_default_name(actor.cls)
+
+
+def _name_before_naming(actor: ActorType) -> str | None:
+    """Return the default name of a class with ``name=``, unless it or another class is stored under that name."""
+    defined = getattr(actor.cls, "__ringcast_job__", actor.cls)
+    module = defined.__module__
+    if module in MAIN_MODULES:
+        module = main_module_name() or "__main__"
+    name = f"{module}:{getattr(defined, '__qualname__', '')}"
+    return None if name == stored_name(actor) or _is_taken(name) else name
 
 
 class StoredNames:
@@ -69,16 +82,28 @@ class StoredNames:
             self.with_data[name] = False
 
     def refusal(self, actor: ActorType) -> tuple[str, str] | None:
-        """Return why an unnamed class must not use the store, and what to do. Return None if it may."""
+        """Return why a class must not use the store, and what to do. Return None if it may."""
         name = stored_name(actor)
-        if name in self.seen:
+        if name in self.seen or not traits_of(actor.name).has_own_rows:
             return None
         is_job = is_job_class(actor.cls)
         fitting = (other for other, may_be_job in self.with_data.items() if may_be_job or not is_job)
+        what, keyword = ("job", "@job(name={!r})") if is_job else ("class", "the class keyword name={!r}")
+
+        if not _is_unnamed(actor):
+            before = _name_before_naming(actor)
+            if before is None or before not in fitting:
+                return None
+            return (
+                f"the {what} {name} has no stored data, but the store has data of {before}, "
+                "as it was called before it had a name",
+                f"Keep that data with {keyword.format(before)}, which stays valid wherever the code moves. "
+                f"To start it empty instead, also rename the {'function' if is_job else 'class'} in the code.",
+            )
+
         former = sorted(other for other in fitting if may_be_former(other, name))
         if not former:
             return None
-        what, keyword = ("job", "@job(name={!r})") if is_job else ("class", "the class keyword name={!r}")
         return (
             f"the {what} {name} has no name and no stored data, but the store has data of {' and '.join(former)}, "
             "which the code no longer defines",
@@ -88,7 +113,7 @@ class StoredNames:
 
 
 class NameCheck:
-    """Checks the unnamed classes of one node against its store, each once."""
+    """Checks the classes of one node against its store, each once."""
 
     def __init__(self, node: str) -> None:
         self._node = node
@@ -96,14 +121,19 @@ class NameCheck:
 
     async def require_data_at_hand(self, store: IndexStore, actors: Iterable[ActorType]) -> None:
         """Raise `ConfigError` if one of these classes may have left data behind, or `StoreError` if the store fails."""
-        unnamed = {stored_name(actor): actor for actor in actors if is_unnamed(actor)}
-        if unchecked := {name: actor for name, actor in unnamed.items() if name not in self._refusals}:
-            await self._check(store, unchecked)
-        refusals = [refusal for name in unnamed if (refusal := self._refusals[name]) is not None]
+        own = {stored_name(actor): actor for actor in actors if traits_of(actor.name).has_own_rows}
+        unchecked = {name: actor for name, actor in own.items() if name not in self._refusals}
+        if unnamed := {name: actor for name, actor in unchecked.items() if _is_unnamed(actor)}:
+            await self._check_unnamed(store, unnamed)
+        if named := [name for name in unchecked if name not in unnamed]:
+            found = await asyncio.gather(*(_refusal_of_named(store, unchecked[name]) for name in named))
+            self._refusals.update(zip(named, found, strict=True))
+
+        refusals = [refusal for name in own if (refusal := self._refusals[name]) is not None]
         if refusals:
             raise ConfigError(" Also, ".join(f"{cause}. {remedy}" for cause, remedy in refusals).removesuffix("."))
 
-    async def _check(self, store: IndexStore, actors: dict[str, ActorType]) -> None:
+    async def _check_unnamed(self, store: IndexStore, actors: dict[str, ActorType]) -> None:
         names = StoredNames()
         for row in await store.read_rows(
             [row_id(kind, name) for kind in _RECORDS_OF_NAMES for name in actors], RECEIPT
@@ -117,6 +147,28 @@ class NameCheck:
             if refusals[name] is None:  # A claim is enough to make a row.
                 await store.claim(Claim(row_id(MARK, name), uuid.uuid4().hex, 0, self._node))
         self._refusals |= refusals
+
+
+async def _refusal_of_named(store: IndexStore, actor: ActorType) -> tuple[str, str] | None:
+    """See `StoredNames.refusal`. If the default name has no rows, as is usual, this takes one request."""
+    before = _name_before_naming(actor)
+    if before is None:
+        return None
+    names = StoredNames()
+    async for page in scan.heads(store, row_prefix(before)):
+        await _read_until_data(store, [row for row, _, _, _, size in page if size], names)
+        if names.with_data:
+            break
+    else:
+        return None
+
+    name = stored_name(actor)
+    async for page in scan.heads(store, row_prefix(name)):
+        if page:
+            return None
+    for row in await store.read_rows([row_id(kind, name) for kind in _RECORDS_OF_NAMES], RECEIPT):
+        names.add(row.id, None, None)
+    return names.refusal(actor)
 
 
 async def _search(store: IndexStore, wanted: list[str], names: StoredNames) -> None:
@@ -133,10 +185,15 @@ async def _search(store: IndexStore, wanted: list[str], names: StoredNames) -> N
                 candidates.append(row)
         if names.seen.issuperset(wanted):
             return
-        while candidates := [row for row in candidates if class_of_row(row) not in names.with_data]:
-            for found in await store.read_rows(candidates[:_ROWS_AT_ONCE], RECEIPT):
-                names.add(found.id, found.payload, found.due)
-            del candidates[:_ROWS_AT_ONCE]
+        await _read_until_data(store, candidates, names)
+
+
+async def _read_until_data(store: IndexStore, rows: list[str], names: StoredNames) -> None:
+    """Read these rows, apart from those whose class is already known to have data."""
+    while rows := [row for row in rows if class_of_row(row) not in names.with_data]:
+        for found in await store.read_rows(rows[:_ROWS_AT_ONCE], RECEIPT):
+            names.add(found.id, found.payload, found.due)
+        del rows[:_ROWS_AT_ONCE]
 
 
 def may_be_former(stored: str, name: str) -> bool:
@@ -148,8 +205,12 @@ def may_be_former(stored: str, name: str) -> bool:
     is_default_name = bool(stored_qualname)  # A given name, such as "shop", may look like a module.
     if not (is_default_name and (may_be_moved or may_be_renamed)) or not traits_of(stored).has_own_rows:
         return False
-    is_taken = imported_type(stored) is not None or by_value_class(stored) is not None
-    return not is_taken and not _is_defined(stored_module, stored_qualname)
+    return not _is_taken(stored) and not _is_defined(stored_module, stored_qualname)
+
+
+def _is_taken(name: str) -> bool:
+    """Return whether a class of this process is stored under a name."""
+    return imported_type(name) is not None or by_value_class(name) is not None
 
 
 def _is_defined(module_name: str, qualname: str) -> bool:

@@ -1,4 +1,4 @@
-"""A class or job without ``name=`` is refused if it may have left its data behind, and only then."""
+"""A class or job is refused if it may have left its data behind, and only then."""
 
 from __future__ import annotations
 
@@ -124,6 +124,44 @@ async def test_ended_jobs_a_schedule_and_the_states_of_a_class_do_not_stop_a_new
             await failed.result()
     async with deployed(store, tea_shop=mail("notify")) as (node, tea_shop):
         await (await node.enqueue(tea_shop.notify)).result()
+
+
+@simulated
+async def test_adding_a_name_to_a_class_is_refused_with_the_name_that_keeps_its_data() -> None:
+    store = MemoryStore("shop")
+    await add(store, 700, tea_shop=account())
+    named = account(keywords=", name='shop.Account'")
+    for _ in range(2):
+        with pytest.raises(ConfigError, match="name='tea_shop:Account'"):
+            await add(store, 50, tea_shop=named)
+    with imported(tea_shop=named):
+        report = await check(store, hosts=["tea_shop"])
+    assert ("shop.Account", "moved") in [(finding.class_name, finding.kind) for finding in report.findings]
+    assert await add(store, 50, tea_shop=account(keywords=", name='tea_shop:Account'")) == 750
+    assert await add(store, 50, "Ledger", tea_shop=account("Ledger", ", name='shop.Account'")) == 50
+    assert await add(store, 50, tea_shop=named) == 100  # The name has data of its own by now.
+
+
+@simulated
+async def test_a_named_class_may_stand_where_another_has_left_with_its_name() -> None:
+    store = MemoryStore("shop")
+    await add(store, 700, tea_shop=account())
+    both = account("Ledger", ", name='tea_shop:Account'") + account(keywords=", name='shop.Account'")
+    assert await add(store, 50, tea_shop=both) == 50
+
+
+@pytest.mark.parametrize("is_waiting", [True, False])
+@simulated
+async def test_adding_a_name_to_a_job_is_refused_only_while_it_has_waiting_runs(is_waiting: bool) -> None:
+    store = MemoryStore("shop")
+    async with deployed(store, tea_shop=mail()) as (node, tea_shop):
+        await (await node.enqueue(tea_shop.mail)).result()
+        if is_waiting:
+            await node.enqueue(tea_shop.mail.using(delay=3600))
+    refused = pytest.raises(ConfigError, match=r"@job\(name='tea_shop:mail'\)")
+    with refused if is_waiting else contextlib.nullcontext():
+        async with deployed(store, tea_shop=mail(keywords="name='shop.mail'")) as (node, tea_shop):
+            await (await node.enqueue(tea_shop.mail)).result()
 
 
 async def test_the_default_store_is_spared(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
