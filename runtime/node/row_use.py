@@ -5,11 +5,13 @@
 | ``split_brain="store"`` | All rules of `discovery.agreement.arbiter`, with any store |
 | A configured PostgreSQL or Redis, with discovery and without ``RINGCAST_STORE_SHARED`` | The rules for any row |
 | Any other configured store that has a register | It only counts its view numbers on from the row's |
+| The default store | None. Without a ``data_dir`` it counts on in a file; see `view_count`. |
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import time
 
@@ -89,6 +91,8 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
 
     if options.split_brain == "continue":
         refuse_shared_store(node_store.if_open, options.cluster)  # one that a function has made is known only now
+    if options.is_local and not options.has_store and options.archive is None:
+        return await _without_row(options)
     make_register = getattr(node_store.if_open, "cluster_register", None)
     if make_register is None:
         return RowUse()
@@ -111,6 +115,15 @@ async def open_row(options: Options, profile: Profile, node_store: NodeStore) ->
         return RowUse()
     finally:
         await register.close()
+
+
+async def _without_row(options: Options) -> RowUse:
+    from .view_count import count_on_locally  # imported late, like the rest of the membership
+
+    with contextlib.suppress(OSError):  # A node that can keep nothing on this machine still runs.
+        async with asyncio.timeout(options.config.store_timeout):
+            return RowUse(highest=await count_on_locally(options.cluster))
+    return RowUse()
 
 
 def _start_of_count(node_store: NodeStore) -> int:

@@ -170,6 +170,14 @@ async def test_a_copy_leaves_the_register_out_and_a_target_with_one_is_empty(
     assert copied.counts["rows"] == 1
 
 
+async def test_epochs_grow_across_restarts_on_the_default_store() -> None:
+    epochs = list[int]()
+    for _ in range(3):
+        async with Node(discovery=[], hosts=[__name__]) as node:
+            epochs.append(await node.ref(Exporter, "ledger").epoch())
+    assert epochs == sorted(set(epochs))
+
+
 @pytest.mark.parametrize("kind", ["sqlite", "postgresql", "redis"])
 async def test_epochs_grow_from_one_lone_node_to_the_next(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path
