@@ -38,6 +38,7 @@ from ...discovery.partitions.serving_hosts import NOBODY, last_to_spare
 from ...discovery.transport.address import split_address
 from ..activation.placement.hosted_classes import hosting_features
 from ..durable.access.file_locks import Slot
+from ..durable.access.store_user import NOBODY as NO_DISCOVERY
 from ..logs.keeping import keeping_lines
 from ..logs.records import watch_records
 from ..reports.reports import Reports
@@ -228,6 +229,8 @@ class NodeInstance:
         for warning in start_warnings(self.options):
             self.log.warning(warning)
         self._judge_default_store(is_serving=is_serving)
+        is_alone = self.options.describe(self.options.trust).looks == NO_DISCOVERY
+        self.parts.store.may_only_read = is_alone and not self._has_declared_serving
 
         self._first_view = self.loop.create_future()
         classes = self._hosted()
@@ -327,6 +330,7 @@ class NodeInstance:
         if self.state != "stopped":
             self._judge_default_store(is_serving=True)
             self._require_fit_store()
+            await self.parts.store.stop_only_reading()
             if self.parts.store.successes:  # Its first durable use is past, and active actors would go on saving.
                 self.parts.store.require_lasting()
             self.declare_serving()

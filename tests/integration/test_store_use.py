@@ -90,6 +90,14 @@ async def test_a_named_store_is_refused_to_another_cluster_until_the_service_is_
         assert await node.ref(Auction, "lamp").highest() == 120
 
 
+async def test_a_report_without_discovery_reads_beside_the_service_and_cannot_write(store: str) -> None:
+    async with service(store, "auctions", NOWHERE), Node(cluster="auctions", discovery=[], store=store) as report:
+        with pytest.raises(StoreError, match="looks for no others"):
+            await report.ref(Auction, "lamp").bid(500)
+        assert [key async for key in report.keys(Auction)] == ["lamp"]
+        assert await report.read(report.ref(Auction, "lamp")) is not None
+
+
 def checked_node() -> Node:
     return Node(discovery=[Seeds([NOWHERE])], hosts=[Auction.__module__])
 

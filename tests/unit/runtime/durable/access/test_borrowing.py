@@ -101,7 +101,8 @@ async def test_another_cluster_is_refused_the_rows_that_only_a_borrower_uses(
         config = NodeConfig(store_start_timeout=0.1)
         stranger = Node(cluster=new_cluster(), discovery=[], store=f"sqlite:///{tmp_path / 'lab.db'}", config=config)
         with pytest.raises(StoreError, match=r"has rows of borrowing\.Shelf"):
-            await stranger.start()
+            async with stranger.lifespan(None):
+                pass
 
 
 def test_only_a_file_is_lent(tmp_path: Path) -> None:
