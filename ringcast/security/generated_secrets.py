@@ -1,8 +1,8 @@
 """Where the secrets are that ringcast generates for nodes that were given none.
 
-Nodes with one secret and one cluster name form a cluster. A node that names neither its cluster nor its store has the
-secret of its *project*, so that two checkouts on one machine stay apart. Any other has the *user's* secret, with which
-a service meets its next release in another folder.
+Nodes with one secret and one cluster name form a cluster. A node has the secret of its *project*, so that two
+checkouts on one machine stay apart. One that names its cluster, or a store on a server, has the *user's* secret
+instead, with which a service meets its next release in another folder.
 """
 
 from __future__ import annotations
@@ -16,19 +16,24 @@ from pathlib import Path
 
 from ringcast.errors import ConfigError
 
-from .private import user_data, usual_data
+from .private import user_data, usual_data, write_private
 
 __all__ = [
     "DEFAULT_CLUSTER",
     "Project",
     "existing_secrets",
     "has_project_secret",
+    "identities_of",
     "is_generated",
+    "is_marked",
     "project_advice",
+    "project_around",
     "project_folder",
     "project_secret",
+    "running_script",
     "user_secret",
     "usual_secrets",
+    "working_project",
 ]
 
 DEFAULT_CLUSTER = "default"
@@ -38,15 +43,40 @@ _PROJECT_MARKS = ("pyproject.toml", ".git")
 
 
 def project_folder() -> Path:
-    """Return the nearest folder with a mark of a project, from the working directory upwards, or else the latter."""
+    """Return the project of the working directory. Cron starts all scripts at home, so there the script's counts."""
     start = _starting_folder()
-    home = Path(os.path.realpath(os.path.expanduser("~")))
+    if start == _home() and (script := running_script()) is not None:
+        start = script.parent
+    return project_around(start)
+
+
+def project_around(start: Path) -> Path:
+    """Return the nearest folder with a mark of a project, from `start` upwards, or else `start`."""
     for folder in (start, *start.parents):
-        if folder == home:  # A repository there is for the user's settings, and unites no programs.
+        if folder == _home():
             break
-        if any(os.path.exists(folder / mark) for mark in _PROJECT_MARKS):
+        if is_marked(folder):
             return folder
     return start
+
+
+def is_marked(folder: Path) -> bool:
+    """Return whether a folder has the mark of a project. A repository at home is for the user's settings."""
+    return folder != _home() and any(os.path.exists(folder / mark) for mark in _PROJECT_MARKS)
+
+
+def running_script() -> Path | None:
+    """Return the file of ``python FILE.py``. None for an installed command, ``python -m`` and a notebook."""
+    main = sys.modules.get("__main__")
+    file = getattr(main, "__file__", None)
+    if file is None or getattr(main, "__spec__", None) is not None:
+        return None
+    script = Path(file).resolve()
+    return script if script.suffix == ".py" and not script.is_relative_to(Path(sys.prefix).resolve()) else None
+
+
+def _home() -> Path:
+    return Path(os.path.realpath(os.path.expanduser("~")))
 
 
 def _starting_folder() -> Path:
@@ -66,10 +96,33 @@ def user_secret() -> Path:
     return user_data() / _NAME
 
 
-def project_secret() -> Path:
-    """Return the file of this project's secret; see `user_secret`."""
-    digest = hashlib.sha256(os.fsencode(project_folder())).hexdigest()
+def project_secret(folder: Path | None = None) -> Path:
+    """Return the file of the secret of a project, by default of this one; see `user_secret`."""
+    digest = hashlib.sha256(os.fsencode(folder or project_folder())).hexdigest()
     return user_data() / f"{_NAME}-{digest[:16]}"
+
+
+def working_project() -> Path:
+    """Return the project of the working directory, whichever script runs."""
+    return project_around(_starting_folder())
+
+
+def identities_of(folder: Path) -> list[str]:
+    """Return texts that stay the same if a project's folder is renamed, and differ for a copy of it.
+
+    Each begins with the folder's inode. That is soon used again after a deletion, so each text also has the time of one
+    of the project's own files.
+    """
+    script = getattr(sys.modules.get("__main__"), "__file__", None)
+    files = [folder / "pyproject.toml", folder / ".git" / "config"]
+    if script is not None and (path := Path(script).resolve()).is_relative_to(folder):
+        files.append(path)
+    found: list[str] = []
+    for file in files:
+        with contextlib.suppress(OSError):
+            status = file.stat()
+            found.append(f"{folder.stat().st_ino} {status.st_dev} {status.st_ino} {status.st_mtime_ns}")
+    return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,40 +132,52 @@ class Project:
     Attributes:
         folder: The project's folder.
         secret: The file of the project's secret, which may not exist.
-        own_secret: The secret that the node has unless other nodes of the project are running: that, or the user's.
+        own_secret: The secret that the node has unless it joins running nodes: that, or the user's.
+        former_secrets: Those that the same program may have had, under which it may have left checkpoints.
+        store_file: The SQLite file that the node names, if any. Nodes that name the same one belong together.
     """
 
     folder: Path
     secret: Path
     own_secret: Path
+    former_secrets: tuple[Path, ...]
+    store_file: Path | None
 
     @classmethod
-    def current(cls, *, has_store: bool) -> Project:
+    def current(cls, *, has_store: bool, is_on_server: bool, store_file: Path | None) -> Project:
         """Return the project of this process."""
         secret = project_secret()
-        return cls(project_folder(), secret, user_secret() if has_store else secret)
+        former = [project_secret(working_project()), *([user_secret()] if has_store else [])]
+        return cls(project_folder(), secret, user_secret() if is_on_server else secret, tuple(former), store_file)
 
     def identities(self) -> list[str]:
-        """Return texts that stay the same if the folder is renamed, and differ for a copy of it.
+        """Return texts by which the project is recognized in another folder: after a renaming, or by its store."""
+        return identities_of(self.folder) + ([] if self.store_file is None else [f"store {self.store_file}"])
 
-        A deleted folder's inode is soon used again, so each text also has the time of one of the project's own files.
-        """
-        script = getattr(sys.modules.get("__main__"), "__file__", None)
-        files = [self.folder / "pyproject.toml", self.folder / ".git" / "config"]
-        if script is not None and (path := Path(script).resolve()).is_relative_to(self.folder):
-            files.append(path)
-        found: list[str] = []
-        for file in files:
-            with contextlib.suppress(OSError):
-                status = file.stat()
-                found.append(f"{self.folder.stat().st_ino} {status.st_dev} {status.st_ino} {status.st_mtime_ns}")
-        return found
+    def note_secret_in_use(self, secret: Path) -> None:
+        """Tell this project's commands and clients if its nodes have the secret of another project."""
+        with contextlib.suppress(OSError, ConfigError):  # The node itself works without the note.
+            if secret in (self.secret, user_secret()):
+                _note_beside(self.secret).unlink(missing_ok=True)
+            else:
+                write_private(_note_beside(self.secret), secret.name)
+
+
+def _note_beside(secret: Path) -> Path:
+    return secret.with_name(f"{secret.name}-joined")
 
 
 def _candidates(cluster: str) -> list[Path]:
-    with contextlib.suppress(ConfigError):  # the user has no home folder
-        return [project_secret(), user_secret()] if cluster == DEFAULT_CLUSTER else [user_secret()]
-    return []
+    try:
+        if cluster != DEFAULT_CLUSTER:
+            return [user_secret()]
+        own = project_secret()
+    except ConfigError:  # the user has no home folder
+        return []
+    joined: list[Path] = []
+    with contextlib.suppress(OSError, ValueError):
+        joined.append(own.with_name(_note_beside(own).read_text("utf-8")))
+    return [own, *joined, user_secret()]
 
 
 def existing_secrets(cluster: str) -> list[Path]:
@@ -145,6 +210,6 @@ def project_advice(cluster: str) -> str:
     if cluster != DEFAULT_CLUSTER:
         return ""
     return (
-        ". Nodes without a cluster's name or a store are found only from their own project, and this one is "
+        ". Nodes without a cluster's name are found only from their own project, and this one is "
         f"{project_folder()}: run this in theirs, or set RINGCAST_CLUSTER for both"
     )

@@ -62,12 +62,12 @@ class QueryOptions:
             return Trust.found(self.secret, self.cluster, tls=self.tls, unique=unique, is_for_project=is_for_project)
 
     def inquiry(self, *, refuses_limited: bool = False) -> Inquiry:
-        """Return an `Inquiry` for the selected cluster, whose nodes may have the project's secret or the user's."""
+        """Return an `Inquiry` for the selected cluster, whose nodes may have the project's secret or another."""
         trust = self.trust()
         return Inquiry(trust, self.node, self.timeout, refuses_limited=refuses_limited, other=self._other_trust(trust))
 
     def trust_in_use(self) -> Trust:
-        """Like `trust`, but with the user's secret if the running nodes have that one."""
+        """Like `trust`, but with the other generated secret if the running nodes have that one."""
         trust = self.trust()
         if self._other_trust(trust) is None:
             return trust
@@ -77,10 +77,11 @@ class QueryOptions:
         return inquiry.trust
 
     def _other_trust(self, trust: Trust) -> Trust | None:
-        if trust.is_named or len(existing_secrets(self.cluster)) < 2:
+        files = [] if trust.is_named else existing_secrets(self.cluster)
+        if len(files) < 2:
             return None
         with raised_as(click.UsageError, ConfigError):
-            return Trust.found(None, self.cluster, tls=self.tls)
+            return trust.with_generated_secret(files[1], None)
 
 
 def local_nodes(cluster: str, node: str | None = None) -> QueryOptions:

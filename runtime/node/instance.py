@@ -126,8 +126,8 @@ class NodeInstance:
         self.has_ended = False
         self.has_membership = True
         self.on_lost: Callable[[], None] | None = None
-        self.project_slot: Slot | None = None
-        """See `join_project`. It is given up at the end."""
+        self.project_slots: list[Slot] = []
+        """See `join_project`. They are given up at the end."""
         self.log = get_logger("ringcast").bind(node=self.id)
 
         self._node = node
@@ -454,8 +454,8 @@ class NodeInstance:
         if self.http is not None:
             await self.http.close()
         self._loop_changes.close()
-        if self.project_slot is not None:
-            self.project_slot.leave()
+        for slot in self.project_slots:
+            slot.leave()
 
     # ---- what the application sees ---------------------------------------------------------------
 

@@ -72,7 +72,7 @@ class StoreUser:
         process: A globally unique id of the process.
         program: A digest of the command line and working directory; empty if unknown.
         is_store_named: Whether the store was configured, rather than the default.
-        is_secret_named: Whether the secret was configured or is a project's. The user's differs in each container.
+        is_secret_named: Whether the secret was configured, or is a project's on the default store.
         life: The boot id and lock file that show whether a sole user is alive; see `server_use`.
         members: The ids in the node's current view. They are not stored.
         is_exclusive: Whether the rows belong to shared objects, which only one cluster can use. It is not stored.
@@ -116,7 +116,15 @@ class StoreUser:
 
     def for_rows_of(self, actor: str, *, is_store_named: bool, members: frozenset[str] = frozenset()) -> StoreUser:
         """Return the description for the rows of one durable class."""
-        return replace(self, actor=actor[:_ACTOR_CHARACTERS], is_store_named=is_store_named, members=members)
+        # A named file may be on a volume, where the service's next container arrives with a secret of its own.
+        is_secret_named = self.is_secret_named and not (self.is_of_project and is_store_named)
+        return replace(
+            self,
+            actor=actor[:_ACTOR_CHARACTERS],
+            is_store_named=is_store_named,
+            is_secret_named=is_secret_named,
+            members=members,
+        )
 
     def may_join(self, other: StoreUser) -> bool:
         """Return whether this node is or can become a member of the other's cluster, and so may share its store.

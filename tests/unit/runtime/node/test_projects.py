@@ -1,9 +1,10 @@
-"""Nodes that name neither a cluster nor a store belong to their project. Commands and clients find both kinds."""
+"""Nodes that name neither a cluster nor a server belong to their project. Commands and clients find both kinds."""
 
 from __future__ import annotations
 
 import asyncio
 import json
+import shutil
 import stat
 import sys
 from collections.abc import Callable, Collection
@@ -17,6 +18,7 @@ from ringcast import Actor, Client, DurableActor, HandshakeRefused, Node, NodeCo
 from ringcast.runtime.cli import gateway, inquiry
 from ringcast.runtime.clients import announcements
 from ringcast.runtime.durable.access import store_user
+from ringcast.runtime.stores import MemoryStore
 from ringcast.security.generated_secrets import project_folder, project_secret, user_secret
 from tests.unit.runtime.cli.beside_nodes import invoke
 
@@ -28,10 +30,22 @@ class Site(Actor, name="projects.Site", expose=True):
         return self.context.node_id
 
 
+class Dial(Actor, name="projects.Dial"):
+    async def add(self) -> int:
+        count = await self.context.last_checkpoint(0) + 1
+        await self.context.checkpoint(count)
+        return count
+
+
 class Tally(DurableActor[int], name="projects.Tally"):
     async def add(self) -> int:
         self.state += 1
         return self.state
+
+
+def server() -> MemoryStore:
+    """Stand in for a server. A store that a function makes may be anywhere, so its node has the user's secret too."""
+    return MemoryStore()
 
 
 @pytest.fixture
@@ -91,6 +105,69 @@ def test_services_that_start_in_the_root_are_told_apart(tmp_path: Path, monkeypa
         assert project_folder() == tmp_path / project
 
 
+def test_a_script_that_starts_at_home_belongs_to_its_own_project(enter: Enter, monkeypatch: pytest.MonkeyPatch) -> None:
+    (enter("home/shop") / ".git").mkdir()
+    home = enter("home")
+    monkeypatch.setenv("HOME", str(home))
+    for script, project in (("shop/scripts/nightly.py", "shop"), ("lab/main.py", "lab"), (".local/bin/ringcast", "")):
+        monkeypatch.setitem(sys.modules, "__main__", SimpleNamespace(__file__=str(home / script)))
+        assert project_folder() == home / project
+
+
+@pytest.mark.parametrize("store", ["memory:", "sqlite:///shop.db", "sqlite:///{folder}.db"])
+async def test_projects_on_their_own_files_or_in_memory_run_side_by_side(enter: Enter, store: str) -> None:
+    async with a_node(store=store.format(folder=Path.cwd())) as production:
+        store = store.format(folder=enter("staging"))
+        with pytest.raises(HandshakeRefused, match="their own project"):
+            await a_node(production, store=store).start()
+        async with a_node(store=store) as staging:
+            assert [await node.ref(Tally, 1).add() for node in (production, staging)] == [1, 1]
+
+
+async def test_a_copy_of_a_checkout_and_its_file_does_not_join_the_original(enter: Enter) -> None:
+    async with a_node(store="sqlite:///shop.db") as original:
+        await original.ref(Tally, 1).add()
+    shutil.copytree(Path.cwd(), "../copy")
+    async with a_node(store="sqlite:///shop.db") as original:
+        enter("copy")
+        with pytest.raises(HandshakeRefused):
+            await a_node(original, store="sqlite:///shop.db").start()
+
+
+async def test_the_next_release_on_a_file_has_the_checkpoints_and_is_found_from_its_folder(
+    enter: Enter, announced: list[Node], tmp_path: Path
+) -> None:
+    store = f"sqlite:///{tmp_path}/shop.db"
+    async with a_node(store=store) as old:
+        assert await old.ref(Dial, 1).add() == 1
+    enter("second release")
+    async with a_node(store=store) as old:
+        assert await old.ref(Dial, 1).add() == 2
+        enter("third release")
+        async with a_node(old, store=store) as new:
+            announced.append(new)
+            assert new.id in (await invoke("status")).stdout
+            async with Client() as client:
+                assert await client.ref(Site, 1).node() in (old.id, new.id)
+
+
+async def test_checkpoints_under_the_users_secret_are_kept_on_a_file(enter: Enter) -> None:
+    for count, store in enumerate([server, "sqlite:///shop.db"], 1):
+        async with a_node(store=store) as node:
+            assert await node.ref(Dial, 1).add() == count
+
+
+async def test_the_next_container_of_a_service_may_use_its_file(
+    enter: Enter, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with a_node(store="sqlite:///shop.db") as old:
+        await old.ref(Tally, 1).add()
+        monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "next container"))
+        monkeypatch.setattr(store_user, "_STARTED", "another process")
+        async with a_node(store="sqlite:///shop.db") as new:
+            assert await new.ref(Tally, 1).add() == 2
+
+
 async def test_only_nodes_of_one_project_meet(enter: Enter) -> None:
     async with a_node() as production:
         async with a_node(production):
@@ -109,10 +186,8 @@ async def test_nodes_that_name_their_cluster_or_store_meet_from_any_folder(enter
             await old.wait_for_members(2)
 
 
-@pytest.mark.parametrize("stores", [(None, "memory:"), ("memory:", None)])
-async def test_nodes_of_one_project_meet_although_only_one_names_a_store(
-    enter: Enter, stores: list[str | None]
-) -> None:
+@pytest.mark.parametrize("stores", [(None, server), (server, None)])
+async def test_nodes_of_one_project_meet_although_only_one_names_a_store(enter: Enter, stores: list[Any]) -> None:
     # Both are made before either starts, as when a worker and a service start at once.
     first, second, later = (Node(store=store, hosts=[]) for store in (*stores, stores[1]))
     own_secret = later._options.trust.secret_file
@@ -124,10 +199,8 @@ async def test_nodes_of_one_project_meet_although_only_one_names_a_store(
         assert later._options.trust.secret_file == own_secret
 
 
-@pytest.mark.parametrize("stores", [(None, "memory:"), ("memory:", None)])
-async def test_seeds_join_nodes_of_one_project_although_only_one_names_a_store(
-    enter: Enter, stores: list[str | None]
-) -> None:
+@pytest.mark.parametrize("stores", [(None, server), (server, None)])
+async def test_seeds_join_nodes_of_one_project_although_only_one_names_a_store(enter: Enter, stores: list[Any]) -> None:
     async with a_node(store=stores[0], hosts=[]) as first:
         async with a_node(first, store=stores[1], hosts=[]):
             await first.wait_for_members(2)
@@ -137,7 +210,7 @@ async def test_seeds_join_nodes_of_one_project_although_only_one_names_a_store(
 
 
 async def test_a_node_without_discovery_does_not_open_its_project_to_others(enter: Enter) -> None:
-    async with a_node(store="memory:", hosts=[]), Node(hosts=[]) as searching:
+    async with a_node(store=server, hosts=[]), Node(hosts=[]) as searching:
         assert searching._options.trust.secret_file == project_secret()
 
 
@@ -181,9 +254,9 @@ async def test_a_project_that_is_moved_keeps_its_default_store(enter: Enter) -> 
             assert await node.ref(Tally, 1).add() == count
 
 
-@pytest.mark.parametrize("store", [None, "memory:"])
-async def test_commands_and_clients_find_either_secret(enter: Enter, announced: list[Node], store: str | None) -> None:
-    for each in (None, "memory:"):
+@pytest.mark.parametrize("store", [None, server])
+async def test_commands_and_clients_find_either_secret(enter: Enter, announced: list[Node], store: Any) -> None:
+    for each in (None, server):
         a_node(store=each)  # makes both secrets
     async with a_node(store=store) as node:
         announced.append(node)
@@ -197,10 +270,8 @@ async def test_commands_and_clients_find_either_secret(enter: Enter, announced: 
                 assert await client.ref(Site, 1).node() == node.id
 
 
-@pytest.mark.parametrize("store", [None, "memory:"])
-async def test_a_gateway_takes_the_secret_of_the_running_nodes(
-    enter: Enter, announced: list[Node], store: str | None
-) -> None:
+@pytest.mark.parametrize("store", [None, server])
+async def test_a_gateway_takes_the_secret_of_the_running_nodes(enter: Enter, announced: list[Node], store: Any) -> None:
     options: dict[str, Any] = {"cluster": "default", "seeds": (), "listen": None}
     async with a_node(store=store) as node:
         assert await asyncio.to_thread(gateway._secret_of_running_nodes, options) is None
@@ -210,7 +281,7 @@ async def test_a_gateway_takes_the_secret_of_the_running_nodes(
 
 
 async def test_the_projects_nodes_come_first_and_a_client_stays_with_them(enter: Enter, announced: list[Node]) -> None:
-    async with a_node(store="memory:") as other, a_node() as own:
+    async with a_node(store=server) as other, a_node() as own:
         announced += [other, own]
         status = (await invoke("status")).stdout
         assert own.id in status
