@@ -206,7 +206,7 @@ async def check_source(
         checker = DeploymentChecker(node, snapshot, options, report)
         await checker.run(lambda count: progress.show("checking", f"{count:,} of {snapshot.row_count:,} rows"))
         checker.check_providers()
-        checker.check_classes(is_default_store=is_own and isinstance(node._options.store, DefaultStore))
+        checker.check_classes()
         # The nodes of a deployment have the store already. A check could take them for another cluster.
         await _check_store(node, source, snapshot, report, is_own=is_own and not is_for_all_nodes)
 

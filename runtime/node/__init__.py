@@ -16,6 +16,7 @@ Options:
   `config_variable` check single options. `misspelt_variables` and `start_checks` refuse what cannot be honoured.
 * `hosting`, `features` and `row_use` derive what the node hosts and announces, and whether its store decides who
   serves. `renewal` derives the options of the next instance, and `project_nodes` its generated secret.
+* `default_store` is the store of a node that names none. `project_store` and `project_index` find that of a project.
 * `providers` opens the values of ``provide=``.
 
 Operators:

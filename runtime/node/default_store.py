@@ -1,21 +1,39 @@
-"""The store of a node that was given none: a file in the user's data folder. It is refused where it would not last."""
+"""The store of a node that was given none: a file in the user's data folder. It is refused where it would not last.
+
+A named cluster has one such file. Otherwise each project has its own; see `project_store`.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from ringcast.errors import ConfigError
+from ringcast.errors import ConfigError, StoreError
+from ringcast.security.generated_secrets import (
+    is_marked,
+    project_around,
+    project_folder,
+    running_script,
+    working_project,
+)
 from ringcast.security.private import user_data, usual_data
 from ringcast.system.mounts import Mount, mount_of
 
 from ..durable.access.borrowing.lenders import no_store_error
 from ..stores import Store
+
+if TYPE_CHECKING:
+    from ringcast.security.trust import Trust
+
+    from .project_store import ProjectStore
 
 _PLATFORMS = (
     "AWS_LAMBDA_FUNCTION_NAME",
@@ -58,11 +76,56 @@ _PIPELINES = "CI", "CODEBUILD_CI"
 
 
 @dataclass(frozen=True, slots=True)
+class ProjectPlace:
+    """What a process knows of its project. It is noted when the node is made, before any change of directory.
+
+    Attributes:
+        own_folder: The folder for which a new store would be made.
+        folders: Those whose store it would use, in that order.
+        working_project: The project of the working directory.
+        script: The running script, if there is one.
+        is_adrift: Whether no marked project has the process, so that the script says more than the working directory.
+        tags: The discovery tags of its secret.
+        is_secret_named: Whether a setting names that secret.
+    """
+
+    own_folder: Path
+    folders: tuple[Path, ...]
+    working_project: Path
+    script: Path | None
+    is_adrift: bool
+    tags: tuple[str, ...]
+    is_secret_named: bool
+
+    @classmethod
+    def current(cls, trust: Trust | None) -> ProjectPlace:
+        """Return the place of this process. A command has no `trust`."""
+        own = project_folder()
+        folders = [own]
+        script = running_script()
+        is_adrift = not is_marked(own)
+        if is_adrift and script is not None:
+            folders.insert(0, project_around(script.parent))
+            if is_marked(folders[0]) or not script.is_relative_to(own):
+                own = folders[0]
+        is_named = trust is not None and trust.is_named
+        tags = trust.tags if trust is not None and (is_named or trust.is_of_project) else ()
+        return cls(own, tuple(folders), working_project(), script, is_adrift, tags, is_named)
+
+
+@dataclass(frozen=True, slots=True)
 class DefaultStore:
-    """Makes the default store when it is called. `is_local` says whether the node listens only on the loopback."""
+    """Makes the default store when it is called.
+
+    Attributes:
+        cluster: The cluster's name.
+        is_local: Whether the node listens only on the loopback.
+        place: The project, unless the cluster is named.
+    """
 
     cluster: str
     is_local: bool
+    place: ProjectPlace | None = None
 
     def __call__(self, node: str = "this node") -> Store:
         """Return the store, or raise `ConfigError` if `node` has no default. Only a limited one then asks for it."""
@@ -80,7 +143,19 @@ class DefaultStore:
         """Return whether a node has used this store."""
         return self.is_local and self._file().exists()
 
+    def of_project(self) -> ProjectStore | None:
+        """Return one node's maker of this store, if it is a project's. Raise `ConfigError` without a home folder."""
+        if self.place is None or not self.is_local:
+            return None
+        from .project_store import ProjectStore  # imported late, like SQLite
+
+        return ProjectStore(self.place, self._file_of_cluster())
+
     def _file(self) -> Path:
+        project = self.of_project()
+        return self._file_of_cluster() if project is None else project.file()
+
+    def _file_of_cluster(self) -> Path:
         name = quote(self.cluster, safe=" ")
         if len(name) > 200:  # too long for the name of a file
             name = hashlib.sha256(self.cluster.encode("utf-8", "surrogatepass")).hexdigest()
@@ -91,16 +166,41 @@ class DefaultStore:
         try:
             if not self.is_local or _is_test_run():
                 return ""
-            file = self._file()
+            file = self._file_of_cluster()
         except ConfigError:  # There is no default store, as its first use will say.
             return ""
         mount = mount_of(file)
         why = "" if mount is None else why_lost(file, mount, os.environ, is_serving=is_serving)
-        return why and (
+        if not why:
+            return ""
+        with contextlib.suppress(StoreError):  # only now, because this writes to the data folder
+            file = self._file()
+        return (
             f"a durable actor or a job needs a store, and the default one would be lost with this container: {why}. "
             "Set RINGCAST_STORE to postgresql://…, or to sqlite:////path on a volume. If its data may be lost, set "
             f"RINGCAST_STORE=sqlite:///{file}"
         )
+
+
+class DefaultStoreUse:
+    """One node's use of the default store, which it makes when it is called."""
+
+    def __init__(self, store: DefaultStore, node: str) -> None:
+        self._store = store
+        self._node = node
+
+    @cached_property
+    def _project(self) -> ProjectStore | None:
+        return self._store.of_project()
+
+    def __call__(self) -> Store:
+        """See `DefaultStore`."""
+        return self._store(self._node) if self._project is None else self._project()
+
+    async def admit(self, names: Collection[str]) -> None:
+        """See `ProjectStore.admit`. The file of a named cluster admits all."""
+        if self._project is not None:
+            await self._project.admit(names)
 
 
 def why_lost(file: Path, mount: Mount, environment: Mapping[str, str], *, is_serving: bool) -> str:

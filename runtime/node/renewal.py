@@ -56,7 +56,9 @@ def _unstarted(source: Source) -> Source:
 
 def _reopened(options: Options) -> Store | Callable[[], Store]:
     given: str | Store | Callable[[], Store] | None = options.given["store"].value
-    if given is not None and not isinstance(given, str) and not callable(given):
+    if given is None:
+        return options.store  # The default store is made anew for each instance.
+    if not isinstance(given, str) and not callable(given):
         raise ConfigError(
             f"store={given!r} was opened before this process was forked, and its connections are the parent's: give "
             f"Node(store=…) an address, or a function that makes the store"

@@ -93,3 +93,12 @@ def test_on_the_default_store_a_project_meets_its_next_release(before: Path, tmp
             assert new(1) == "4 4"
             with service(before, folder) as rolled_back:
                 assert rolled_back(2) == "5 5"
+
+
+@pytest.mark.parametrize("store", ["sqlite:///shop.db", "sqlite:///{tmp_path}/shop.db"])
+def test_a_service_on_a_file_keeps_its_data_if_it_stops_between_releases(
+    before: Path, tmp_path: Path, store: str
+) -> None:
+    for count, source in enumerate([before, CHECKOUT, before, CHECKOUT], 1):
+        with service(source, tmp_path / "shop", RINGCAST_STORE=store.format(tmp_path=tmp_path)) as add:
+            assert add(1) == f"{count} {count}"

@@ -10,8 +10,6 @@ Descriptions are kept per durable class, so services with no class in common may
 Other instances of the same service are also accepted, such as a worker, or a new container that starts before the old
 one ends. They need not form one cluster, and claims fence them. Clusters that divide the keys of a class among
 them must say so, with ``RINGCAST_STORE_SHARED``.
-
-Projects that have named nothing meet in the default store by accident. It serves one of them at a time.
 """
 
 from __future__ import annotations
@@ -27,7 +25,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from ringcast.security.generated_secrets import user_secret
 from ringcast.security.trust import Trust
 from ringcast.security.variables import switch_variable, variable
 
@@ -36,9 +33,6 @@ from ....discovery.sources.source import Seeds, Source
 
 NOBODY, AROUND, BY_NAME = "nobody", "around", "by name"
 """Discovery modes: none, multicast only, or with explicitly configured sources."""
-
-WHOLE_STORE = "ringcast:default store"
-"""Stands for a class in a further description, which a node with its project's secret records."""
 
 _ACTOR_CHARACTERS = 200
 """Maximum length of the class name in a description, which must fit in a slot."""
@@ -136,8 +130,6 @@ class StoreUser:
             mine and mine == theirs for mine, theirs in ((self.group, other.group), (self.process, other.process))
         ):
             return True
-        if self.actor == WHOLE_STORE:
-            return self._shares_secret(other)
         if (other.node in self.members and other.cluster == self.cluster) or self._is_like(other):
             return True
         if self.looks == NOBODY or self.cluster != other.cluster or not self._shares_secret(other):
@@ -169,13 +161,6 @@ class StoreUser:
     def refusal(self, other: StoreUser) -> str:
         """Return why this node must not use the store of the other, and what to do."""
         where = f" (process {other.pid} on {other.host})" if other.pid else ""
-        if self.is_of_project and not self.is_store_named and not self._shares_secret(other):
-            return (
-                f"is the default store, and node {other.node}{where} of another project is using it. Give one of the "
-                'projects Node(cluster="NAME") or RINGCAST_CLUSTER=NAME, with which it gets a new, empty store. If the '
-                "two are one service, stop that node first, or set "
-                f"RINGCAST_SECRET_FILE={user_secret()} for all its nodes"
-            )
         if self.looks == NOBODY:
             why = "this node looks for no others (discovery=[]), so it cannot join that cluster"
         elif self.cluster != other.cluster:

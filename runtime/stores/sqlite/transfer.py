@@ -8,13 +8,15 @@ from __future__ import annotations
 import contextlib
 import os
 import sqlite3
+import sys
 import uuid
-from collections.abc import AsyncGenerator, Generator
+from collections.abc import AsyncGenerator, Callable, Generator
 from pathlib import Path
 
 from ..interfaces import UNFINISHED, require_finished
 from ..transfer import Batch, Table, in_batches, no_store, not_empty, refusal, taken_over
 from .errors import advice
+from .file import _opening
 from .mark import why_incomplete
 from .operations import TABLES, guard_floor, store_id
 
@@ -145,6 +147,21 @@ class SQLiteTransfer:
 
 class SQLiteReader(SQLiteTransfer):
     """A `TransferSource` that leaves the file and its log as they are, and needs no right to write them."""
+
+    def sample_rows(self, prefix_of: Callable[[str], str]) -> list[str]:
+        """Return the names of the rows, but of those with one prefix only the first. This opens and closes the file."""
+        found: list[str] = []
+        with self._refusing(), self._cleanup:
+            with _opening:
+                self._connect()
+            if "ringcast_state" not in self._tables():
+                return found
+            after = ""
+            query = "SELECT id FROM ringcast_state WHERE id > ? ORDER BY id LIMIT 1"
+            while row := self._connection.execute(query, (after,)).fetchone():
+                found.append(row[0])
+                after = max(row[0], prefix_of(row[0]) + chr(sys.maxunicode))
+        return found
 
     def _new_connection(self) -> sqlite3.Connection:
         if Path(f"{self.path}-wal").exists():

@@ -66,5 +66,5 @@ async def check(store: MemoryStore, options: CheckOptions | None = None, **node_
         await snapshot.fill(MemorySource(store), lambda count: None)
         checker = DeploymentChecker(node, snapshot, options or CheckOptions(), report)
         await checker.run()
-        checker.check_classes(is_default_store=False)
+        checker.check_classes()
     return report

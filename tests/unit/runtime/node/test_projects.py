@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, Client, DurableActor, HandshakeRefused, Node, NodeConfig, Seeds, StoreError, Unreachable
+from ringcast import Actor, Client, DurableActor, HandshakeRefused, Node, NodeConfig, Seeds, Unreachable
 from ringcast.runtime.cli import gateway, inquiry
 from ringcast.runtime.clients import announcements
 from ringcast.runtime.durable.access import store_user
@@ -228,30 +228,6 @@ async def test_a_setting_may_name_a_projects_secret_without_listen(enter: Enter)
         enter("elsewhere")
         async with Node(secret=secret, discovery=[Seeds([first.address])]) as second:
             assert second._options.trust.is_generated
-
-
-@pytest.mark.parametrize("hosts", [None, []])
-async def test_the_default_store_serves_one_project_at_a_time(
-    enter: Enter, monkeypatch: pytest.MonkeyPatch, hosts: list[str] | None
-) -> None:
-    async with a_node(hosts=hosts) as production:
-        await production._instance.parts.store.opened()  # with hosts=[], the two have no class in common
-        enter("staging")
-        monkeypatch.setattr(store_user, "_STARTED", "another process")
-        mine = production._options.describe(production._options.trust)
-        assert mine.is_of_project
-        async with a_node() as staging:
-            with pytest.raises(StoreError, match=r'another project.*cluster="NAME".*RINGCAST_SECRET_FILE='):
-                await staging.ref(Tally, 1).add()
-        async with a_node(cluster="staging") as staging:
-            assert await staging.ref(Tally, 1).add() == 1
-
-
-async def test_a_project_that_is_moved_keeps_its_default_store(enter: Enter) -> None:
-    for count, folder in enumerate(["production", "moved"], 1):
-        enter(folder)
-        async with a_node() as node:
-            assert await node.ref(Tally, 1).add() == count
 
 
 @pytest.mark.parametrize("store", [None, server])

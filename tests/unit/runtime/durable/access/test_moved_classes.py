@@ -164,13 +164,20 @@ async def test_adding_a_name_to_a_job_is_refused_only_while_it_has_waiting_runs(
             await (await node.enqueue(tea_shop.mail)).result()
 
 
-async def test_the_default_store_is_spared(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_default_store_is_guarded_within_its_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("RINGCAST_STORE", raising=False)
-    for project in ("tea_shop", "tea_bills"):
-        with imported(**{project: account()}) as module:
-            async with Node(discovery=[], hosts=[project]) as node:
-                assert await node.ref(module.Account, "ann").add(5) == 5
+
+    async def add_in(folder: str, name: str) -> Any:
+        (tmp_path / folder).mkdir(exist_ok=True)
+        monkeypatch.chdir(tmp_path / folder)
+        with imported(**{name: account()}) as module:
+            async with Node(discovery=[], hosts=[name]) as node:
+                return await node.ref(module.Account, "ann").add(5)
+
+    assert [await add_in("shop", "tea_shop"), await add_in("bills", "tea_bills")] == [5, 5]
+    with pytest.raises(ConfigError, match="name='tea_shop:Account'"):
+        await add_in("shop", "tea_bills")
 
 
 @simulated

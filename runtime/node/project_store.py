@@ -1,0 +1,179 @@
+"""Chooses the default store of a project, and keeps the project from data that is another's.
+
+Each project has its *own file*. But a machine may still have the *shared file*, ``default.db``, which all projects used
+to have together. It does not say whose rows are whose, and a copy would run each waiting job twice. So a project that
+may have data there stays on it, and *claims* each class and shared object before it uses one. The first claim holds.
+
+Here a *name* is that of a durable class in its rows, or stands for a shared object, as ``queue 'mails'`` does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ringcast.errors import ConfigError, StoreError
+from ringcast.logger import get_logger
+from ringcast.security.generated_secrets import project_secret
+from ringcast.system.own_threads import run_in_own_thread
+
+from ...actors.actor import imported_types
+from ..activation.placement.class_names import stored_name
+from ..activation.placement.traits import traits_of
+from ..durable.rows.row_owners import owner_of_row
+from ..stores import Store
+from ..stores.sqlite.store import SQLiteStore
+from ..stores.sqlite.transfer import SQLiteReader
+from .project_index import ProjectIndex
+
+if TYPE_CHECKING:
+    from .default_store import ProjectPlace
+
+
+class ProjectStore:
+    """Makes the default store of one node when it is called."""
+
+    def __init__(self, place: ProjectPlace, shared: Path) -> None:
+        self._place = place
+        self._shared = shared
+        self._file: Path | None = None
+        self._claimed: set[str] = set()
+        self._left_behind: set[str] | None = None
+        """On an own file, the names that have data only in the shared one, and that no project has claimed."""
+
+    def __call__(self) -> Store:
+        """Return the unopened store; see `file` for errors."""
+        self._file = self.file()
+        return SQLiteStore(self._file)
+
+    def file(self) -> Path:
+        """Return the store's file, which may not exist. Raise `StoreError` if the data folder is unusable."""
+        if self._file is not None:
+            return self._file
+        with ProjectIndex.opened(self._shared.parent) as index:
+            return self._choose(index, index.project_at(self._place), _imported_names())
+
+    async def admit(self, names: Collection[str]) -> None:
+        """Let the node use all these names, or none. The first call chooses the file.
+
+        Raises:
+            ConfigError: If the project would use another's data, or start empty although it may have some.
+            StoreError: If the data folder is unusable.
+        """
+        if self._left_behind is not None:
+            self._require_none_left_behind(self._left_behind.intersection(names))
+        elif self._file is None or not self._claimed.issuperset(names):
+            await run_in_own_thread(self._admit, set(names), _imported_names())
+
+    def _admit(self, names: set[str], imported: set[str]) -> None:
+        with ProjectIndex.opened(self._shared.parent) as index:
+            project = index.project_at(self._place)
+            file = self._file or self._choose(index, project, names | imported)
+            if file == self._shared:
+                self._claim(index, project, names)
+                self._file = file
+            else:
+                if not file.exists():
+                    self._compare_with_others(index, file, names | imported)
+                self._file = file
+                unclaimed = _readable_names_in(self._shared) - index.claims().keys()
+                self._left_behind = unclaimed and unclaimed - _readable_names_in(file)
+
+        if self._left_behind is None:
+            self._claimed |= names  # only now, when the claims are committed
+        else:
+            self._require_none_left_behind(self._left_behind & names)
+
+    def _choose(self, index: ProjectIndex, project: str, names: set[str]) -> Path:
+        own = self._shared.with_name(project)
+        if not self._shared.exists():
+            index.forget_claims()
+            return own
+        if own.exists():
+            return own
+
+        ended = index.end_of_sharing([self._shared, Path(f"{self._shared}-wal")])
+        claims = index.claims()
+        if project in claims.values():
+            return self._shared
+        stored = _names_in(self._shared)
+        # A project that ran back then may have data under names that this process has yet to import or use.
+        may_have_more = bool(stored - claims.keys()) and self._has_run_before(ended)
+        return self._shared if stored & names or may_have_more else own
+
+    def _has_run_before(self, time: float) -> bool:
+        """Return whether the project may have run before a Unix time. Its first node has made its secret."""
+        for folder in (*self._place.folders, self._place.working_project):
+            with contextlib.suppress(FileNotFoundError):
+                if project_secret(folder).stat().st_mtime <= time:
+                    return True
+        return self._place.is_secret_named
+
+    def _claim(self, index: ProjectIndex, project: str, names: set[str]) -> None:
+        """Claim names. A refusal undoes the transaction, and so the claims before it."""
+        for name in sorted(names):
+            if (owner := index.claim(name, project)) != project:
+                folder = self._place.own_folder
+                raise ConfigError(
+                    f"the project {folder} cannot use {name} in the default store that it shares with other projects, "
+                    f"because the project {index.folders()[owner]} has claimed it. To use that data here too, set "
+                    f"RINGCAST_STORE=sqlite:///{self._shared}. To start with an empty store, set "
+                    f"RINGCAST_STORE=sqlite:///{folder / 'ringcast.db'}"
+                )
+
+    def _require_none_left_behind(self, names: set[str]) -> None:
+        if names:
+            raise ConfigError(
+                f"{min(names)} has no data in the default store of the project {self._place.own_folder}, but has some "
+                f"in the one that projects used to share. To use that store, set RINGCAST_STORE=sqlite:///"
+                f"{self._shared}. If its data is not this project's, set RINGCAST_STORE=sqlite:///{self._file}"
+            )
+
+    def _compare_with_others(self, index: ProjectIndex, file: Path, names: set[str]) -> None:
+        """Before an own file is made, look for the project's names in those of the others.
+
+        If such a project still exists, this one is a copy of it. If not, it may have been moved beyond recognition.
+        """
+        folders = index.folders()
+        alike = [other for other in sorted(file.parent.glob("*@*.db")) if names & _readable_names_in(other)]
+        # Another node of this project may have made the file just now.
+        if not alike or file in alike:
+            return
+        for other in alike:
+            if other.name in folders and folders[other.name].exists():
+                get_logger("ringcast").info(
+                    "this project begins with an empty store; to use that of a similar one, set RINGCAST_STORE",
+                    project=str(self._place.own_folder),
+                    similar_project=str(folders[other.name]),
+                    its_store=f"sqlite:///{other}",
+                )
+                return
+
+        other = max(alike, key=lambda path: path.stat().st_mtime)
+        raise ConfigError(
+            f"the project {self._place.own_folder} has no default store yet, but the project "
+            f"{folders.get(other.name, other.stem)}, whose folder is gone, has data of "
+            f"{min(names & _names_in(other))}. If it has moved here, keep its data with "
+            f"RINGCAST_STORE=sqlite:///{other}. To start empty, delete that file and those whose names begin like it"
+        )
+
+
+def _imported_names() -> set[str]:
+    """Return the names of this process's durable classes. Those that it does not host count too, as others may."""
+    classes = imported_types(lambda cls: cls.__is_durable__)
+    return {stored_name(actor) for actor in classes if traits_of(actor.name).has_own_rows}
+
+
+def _names_in(file: Path) -> set[str]:
+    """Return the names that have rows in a file. Raise `StoreError` if it cannot be read."""
+    rows = SQLiteReader(file).sample_rows(lambda row: owner_of_row(row).prefix) if file.exists() else []
+    return {name for row in rows if (name := owner_of_row(row).name)}
+
+
+def _readable_names_in(file: Path) -> set[str]:
+    """Like `_names_in`, for a file whose damage must not stop this project."""
+    with contextlib.suppress(StoreError):
+        return _names_in(file)
+    return set()

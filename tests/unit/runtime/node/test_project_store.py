@@ -1,0 +1,229 @@
+"""Each project has its own default store, and keeps what it has in the file that all projects used to share."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+import sys
+from collections.abc import AsyncGenerator
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+from structlog.testing import capture_logs
+
+from ringcast import ConfigError, Node, NodeConfig, StoreError
+from ringcast.runtime.durable.access import store_user
+from ringcast.security.generated_secrets import project_secret
+from ringcast.security.private import user_data
+from tests.unit.runtime.cli.beside_nodes import invoke
+from tests.unit.runtime.durable.deployments import imported, undeploy
+
+__all__ = ["undeploy"]
+
+CLASS = """
+class Tally(DurableActor[int], name="{name}"):
+    async def add(self):
+        self.state += 1
+        return self.state
+"""
+
+
+@pytest.fixture(autouse=True)
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Provide an empty data folder, and the projects `shop`, `blog` and `staging` in the working directory."""
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "data"))
+    monkeypatch.delenv("RINGCAST_GROUP", raising=False)
+    monkeypatch.chdir(tmp_path)
+    for project in ("shop", "blog", "staging"):
+        Path(project).mkdir()
+        Path(project, "pyproject.toml").touch()
+
+
+def shared() -> str:
+    return f"sqlite:///{user_data()}/state/default.db"
+
+
+@contextlib.asynccontextmanager
+async def running(folder: str, name: str = "Tally", **options: Any) -> AsyncGenerator[tuple[Node, Any]]:
+    """Run a node in a folder. Yield it, and a ref to an actor of its one class, which has this name."""
+    with imported(tally=CLASS.format(name=name)) as module:
+        with contextlib.chdir(folder):
+            node = Node(discovery=[], hosts=["tally"], config=NodeConfig(task_slots=0), **options)
+        async with node:
+            yield node, node.ref(module.Tally, 1)
+
+
+async def add(folder: str, name: str = "Tally", **options: Any) -> Any:
+    async with running(folder, name, **options) as (_, tally):
+        return await tally.add()
+
+
+def script_at(file: Path) -> ModuleType:
+    file.touch()
+    main = ModuleType("__main__")
+    main.__file__ = str(file)
+    return main
+
+
+def settings_in(refusal: pytest.ExceptionInfo[ConfigError]) -> list[str]:
+    return re.findall(r"RINGCAST_STORE=(\S+\.db)", str(refusal.value))
+
+
+async def test_two_projects_with_one_class_have_their_own_data_even_at_the_same_time(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async with running("shop") as (shop, tally):
+        assert await tally.add() == 1
+        await shop.dict("prices").set("tea", 3)
+        monkeypatch.setattr(store_user, "_STARTED", "another process")
+        with contextlib.chdir("staging"):
+            staging = Node(discovery=[], hosts=["tally"])
+        async with staging:
+            assert await staging.ref(sys.modules["tally"].Tally, 1).add() == 1
+            assert await staging.dict("prices").get("tea") is None
+    assert await add("shop") == 2
+
+
+async def test_a_renamed_project_keeps_its_data_and_a_copy_says_that_it_has_none() -> None:
+    await add("shop")
+    shutil.copytree("shop", "copy")
+    with capture_logs() as lines:
+        assert await add("copy") == 1
+    [store] = [line["its_store"] for line in lines if "begins with an empty store" in line["event"]]
+
+    os.rename("shop", "renamed")
+    assert await add("renamed") == 2
+    assert await add("copy", store=store) == 3
+    shutil.copytree("renamed", "shop")
+    assert await add("shop") == 1
+
+
+async def test_a_new_checkout_in_the_same_place_takes_over_the_data() -> None:
+    await add("shop")
+    os.rename("shop", "former")
+    shutil.copytree("former", "shop")
+    assert [await add("shop"), await add("former"), await add("shop")] == [2, 1, 3]
+
+
+@pytest.mark.parametrize("is_marked", [True, False])
+@pytest.mark.parametrize("folders", [["shop", ".", "home", "elsewhere"], ["elsewhere", "home", "shop"]])
+async def test_a_script_keeps_its_data_in_whichever_folder_it_runs(
+    folders: list[str], is_marked: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if not is_marked:
+        os.remove("shop/pyproject.toml")
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.setitem(sys.modules, "__main__", script_at(tmp_path / "shop" / "main.py"))
+    for count, folder in enumerate(folders, 1):
+        os.makedirs(folder, exist_ok=True)
+        assert await add(folder) == count
+
+
+async def test_nodes_with_one_named_secret_have_one_store() -> None:
+    await add("shop")
+    secret = project_secret(Path.cwd() / "shop")
+    assert [await add("shop", secret=secret), await add("staging", secret=secret)] == [2, 3]
+
+
+async def test_a_project_that_has_moved_beyond_recognition_does_not_start_empty() -> None:
+    await add("shop")
+    shutil.rmtree("shop")
+    assert await add("blog", "Posts") == 1
+    with pytest.raises(ConfigError, match="shop, whose folder is gone, has data of Tally") as refusal:
+        await add("staging")
+    [store] = settings_in(refusal)
+    assert await add("staging", store=store) == 2
+    os.remove(store.removeprefix("sqlite:///"))
+    assert await add("staging") == 1
+
+
+async def test_a_deleted_worktree_does_not_stop_the_next() -> None:
+    assert [await add("shop"), await add("blog")] == [1, 1]
+    shutil.rmtree("blog")
+    assert await add("staging") == 1
+
+
+async def test_commands_mean_the_store_of_their_project(tmp_path: Path) -> None:
+    await add("shop")
+    for folder, command in (("shop", "backup"), ("blog", "restore")):
+        with contextlib.chdir(folder):
+            assert (await invoke("store", command, str(tmp_path / "backup"))).exit_code == 0
+    assert [await add("blog"), await add("shop")] == [2, 2]
+
+
+async def test_an_unusable_data_folder_is_named() -> None:
+    user_data().mkdir(parents=True)
+    (user_data() / "state").touch()
+    with pytest.raises(StoreError, match=r"projects\.index is unusable.*RINGCAST_STORE"):
+        await add("shop")
+
+
+# ---- the shared file -------------------------------------------------------------------------------------------
+
+
+async def test_each_project_keeps_its_classes_in_the_shared_file_and_a_new_one_stays_out() -> None:
+    for name in ("Orders", "Posts"):
+        await add(".", name, store=shared())
+    assert [await add("shop", "Orders"), await add("blog", "Posts"), await add("staging", "Other")] == [2, 2, 1]
+    assert [await add(".", name, store=shared()) for name in ("Orders", "Posts", "Other")] == [3, 3, 1]
+    os.rename("shop", "renamed")
+    assert await add("renamed", "Orders") == 4
+
+
+async def test_a_class_that_another_project_has_claimed_is_refused_with_both_ways_out() -> None:
+    await add(".", store=shared())
+    assert await add("shop") == 2
+    with pytest.raises(ConfigError, match=r"staging cannot use Tally.*shop has claimed it") as refusal:
+        await add("staging")
+    assert [await add("staging", store=store) for store in settings_in(refusal)] == [3, 1]
+    assert await add("shop") == 4
+
+
+async def test_the_claims_end_with_the_shared_file() -> None:
+    await add(".", store=shared())
+    await add("shop")
+    os.remove(shared().removeprefix("sqlite:///"))
+    assert [await add("staging"), await add("shop")] == [1, 1]
+
+
+async def test_shared_objects_are_claimed_too() -> None:
+    async def taken(folder: str) -> str:
+        with contextlib.chdir(folder):
+            node = Node(discovery=[], hosts=["tally"], config=NodeConfig(task_slots=0))
+        async with node, node.queue("mails", str).take() as mail:
+            return mail
+
+    async with running(".", store=shared()) as (node, _):
+        for mail in ("first", "second"):
+            await node.queue("mails", str).put(mail)
+    with imported(tally=""):
+        assert await taken("shop") == "first"
+        with pytest.raises(ConfigError, match="cannot use queue 'mails'"):
+            await taken("blog")
+
+
+async def test_a_project_that_has_run_before_keeps_data_that_it_uses_only_later() -> None:
+    async with running("shop", store=shared()) as (node, _):
+        await node.dict("prices").set("tea", 3)
+    async with running("shop") as (node, tally):
+        await tally.add()
+        assert await node.dict("prices").get("tea") == 3
+
+
+async def test_a_project_on_its_own_file_does_not_pass_over_unclaimed_data() -> None:
+    await add(".", "Orders", store=shared())
+    await add("shop", "Other")
+    with pytest.raises(ConfigError, match="Orders has no data in the default store") as refusal:
+        await add("shop", "Orders")
+    assert [await add("shop", "Orders", store=store) for store in settings_in(refusal)] == [2, 1]
+    assert await add("shop", "Orders") == 2
+
+
+async def test_data_that_another_project_has_claimed_does_not_stop_one_on_its_own_file() -> None:
+    await add(".", "Orders", store=shared())
+    await add("shop", "Other")
+    assert [await add("blog", "Orders"), await add("shop", "Orders")] == [2, 1]
