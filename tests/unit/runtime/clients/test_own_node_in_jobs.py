@@ -151,10 +151,10 @@ def real_node(**config: Any) -> Node:
 
 
 @pytest.mark.slow
-async def test_the_rules_hold_in_a_process_which_keeps_only_its_other_variables() -> None:
+async def test_the_rules_hold_in_a_process_which_keeps_no_variables() -> None:
     async with real_node() as node:
         await check_tenants(node)
-        assert [await result_of(node, precision, digits) for digits in (7, None)] == [7, 7]
+        assert [await result_of(node, precision, digits) for digits in (7, None)] == [7, 28]
         with pytest.raises(RuntimeError, match="cannot wait for the job"):
             await result_of(node, waiting, "thread")
 
