@@ -13,6 +13,7 @@ from ...actors.ref import UnknownRef
 from .application.importer import Modules
 from .packing.functions import differs
 from .packing.packer import MissingModule, Packed, Packer
+from .packing.variables import ReceivedValues
 from .payloads import FILE_BYTES, Classes, Payload
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ class Order(NamedTuple):
     group: str = ""
     initializer: Payload = None
     tasks_per_worker: int = 0
+    carried: bytes = b""
 
 
 class Notice(NamedTuple):
@@ -112,6 +114,8 @@ class Death(NamedTuple):
 
 BEGUN = "begun"
 """The function of an order with a timeout is being called."""
+
+NO_VALUES = ReceivedValues([])
 
 Event = Report | Refusal | Death | Notice | str
 
@@ -222,6 +226,15 @@ def load_function(packer: Packer, order: Order) -> Any:
     except Unreachable as error:
         # A lost file is lost for all nodes, so each task fails instead of being offered to another.
         return _raising(error)
+
+
+def load_carried(packer: Packer, order: Order) -> ReceivedValues:
+    """Return the submitter's values of the carried variables, or raise `Refused`."""
+    try:
+        return ReceivedValues(packer.load(order.carried)) if order.carried else NO_VALUES
+    except CodecError as error:
+        why = f"a carried variable cannot be loaded: {error}"
+        raise Refused(Refusal(len(order.payloads), why, error.path)) from None
 
 
 def check_code(order: Order, function: object) -> None:

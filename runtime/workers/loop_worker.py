@@ -4,12 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
+from collections.abc import Collection
 from contextlib import AbstractContextManager
 from typing import Any
 
 from ringcast._timing.clock import monotonic
 
-from .execution import BEGUN, Death, Event, Order, Refused, Report, check_code, dump_result, load_call, load_function
+from .execution import (
+    BEGUN,
+    Death,
+    Event,
+    Order,
+    Refused,
+    Report,
+    check_code,
+    dump_result,
+    load_call,
+    load_carried,
+    load_function,
+)
 from .packing.packer import Packer
 from .payloads import ERROR_BYTES
 
@@ -17,8 +30,11 @@ from .payloads import ERROR_BYTES
 class LoopWorker:
     """A `Worker` for an order of a single task."""
 
-    def __init__(self, packer: Packer, output: AbstractContextManager[None]) -> None:
-        """Load and pack values with the node's packer, and run the task within `output`."""
+    def __init__(
+        self, packer: Packer, output: AbstractContextManager[None], variables: Collection[contextvars.ContextVar[Any]]
+    ) -> None:
+        """Use the node's packer and carried `variables`, and run the task within `output`."""
+        self._variables = variables
         self._output = output
         self.position = -1
         self._packer = packer
@@ -49,6 +65,14 @@ class LoopWorker:
         self._task.cancel()
         self._events.put_nowait(Death("ignored its cancellation"))
 
+    def _set_carried(self, order: Order) -> None:
+        for variable, value in load_carried(self._packer, order).bindings().items():
+            variable.set(value)
+            # The task may read a stand-in for a script's variable, while its calls carry the node's own.
+            for own in self._variables:
+                if own.name == variable.name:
+                    own.set(value)
+
     async def _run(self, order: Order) -> None:
         self.position = 0
         began = monotonic()
@@ -58,6 +82,7 @@ class LoopWorker:
             function = load_function(packer, order)
             function, args, kwargs = load_call(packer, order, function, order.payloads[0])
             check_code(order, function)
+            self._set_carried(order)
             if order.timeout is not None:
                 self._events.put_nowait(BEGUN)
             with self._output:

@@ -32,6 +32,7 @@ from .application.importer import Importer, SentLoader
 from .application.sources import survey
 from .execution import (
     BEGUN,
+    NO_VALUES,
     REPLACED,
     Dedication,
     Notice,
@@ -43,6 +44,7 @@ from .execution import (
     detached_ref,
     dump_result,
     load_call,
+    load_carried,
     load_function,
 )
 from .output import FallbackHandler
@@ -152,6 +154,7 @@ class WorkerMain:
         """Whether the main thread is in a task's own code, where alone it may be interrupted."""
         self._function_payload: Payload = None
         self._function: Any = None
+        self._carried = NO_VALUES
 
     def serve(self) -> None:
         """Run orders until the node closes the data socket."""
@@ -268,6 +271,7 @@ class WorkerMain:
             if order.initializer is None or self._is_initialized or self._initialize(order):
                 function = self._function_of(order)
                 check_code(order, function)
+                self._carried = load_carried(self._packer, order)
                 self._call_all(order, function, first_payload)
         except Refused as refused:
             importlib.invalidate_caches()  # the module may be installed before the next attempt
@@ -334,7 +338,7 @@ class WorkerMain:
         positions = self._positions
         results = self._results
         next_payload = self._unstarted.popleft
-        is_direct = order.is_map and order.timeout is None and not self._carries
+        is_direct = order.is_map and order.timeout is None and not self._carries and not order.carried
         direct_arguments = NUMBERS | {str} if is_direct else frozenset[type]()
         direct_results = frozenset[type]() if order.keep else NUMBERS
         streams = StandardStreams()
@@ -383,8 +387,9 @@ class WorkerMain:
         self._is_calling = True
         self._on_interrupt()  # one may have arrived while the arguments were loaded
         function = self._scripts.lasting(function)
-        if self._carries:
-            return node_line.call_and_forget_carried_values(functools.partial(function, *args, **kwargs))
+        if self._carries or order.carried:
+            bindings = self._carried.bindings()
+            return node_line.call_with_carried_values(lambda: completed(function(*args, **kwargs)), bindings)
         return function(*args, **kwargs)
 
     def _pack_result(self, order: Order, result: object) -> Payload:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Generator, Iterable, Mapping
-from contextvars import ContextVar, Token
+from contextvars import Context, ContextVar, Token
 from typing import TYPE_CHECKING, Any, cast
 
 import msgpack
@@ -45,7 +45,7 @@ Bindings = list[tuple[ContextVar[Any], Any]]
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 _UNSET: Any = object()
-_IMMUTABLE = frozenset({str, int, float, bool, bytes, type(None)})
+IMMUTABLE_TYPES = frozenset({str, int, float, bool, bytes, type(None)})
 
 
 def checked_variables(owner: str, given: Iterable[ContextVar[Any]]) -> tuple[ContextVar[Any], ...]:
@@ -122,7 +122,7 @@ class CarriedVariables:
         """Encode the current values as the end of a trace field, and cache that if they are immutable."""
         values = self.values()
         suffix = MARK + self._encode(values) if values else ""
-        if _IMMUTABLE.issuperset(map(type, values.values())):
+        if IMMUTABLE_TYPES.issuperset(map(type, values.values())):
             bindings = [(variable, values.get(name, _UNSET)) for name, variable in self._variables.items()]
             self._last_encoded = (bindings, suffix)
         return suffix
@@ -178,9 +178,8 @@ class CarriedVariables:
                 error does not fail the actor, which a client must not be able to do.
         """
         try:
-            packed = _packed_values(text.encode("latin-1"))
-            values = {name: self._codec.unpack(packed[name]) for name in self._variables if name in packed}
-        except (CodecError, TypeError, ValueError, _msgpack.UnpackException) as error:
+            values = self._values_in(text)
+        except CodecError as error:
             if envelope.message.class_name.startswith(BUILT_IN):
                 return []  # Locks, queues and the like read no variable.
             method = envelope.message.name
@@ -192,9 +191,23 @@ class CarriedVariables:
                 method=method,
             ) from None
         bindings = [(self._variables[name], value) for name, value in values.items()]
-        if _IMMUTABLE.issuperset(map(type, values.values())):
+        if IMMUTABLE_TYPES.issuperset(map(type, values.values())):
             self._last_decoded = (text, bindings)
         return bindings
+
+    def context_with(self, text: str) -> Context:
+        """Return a new context with the values in the end of a trace field. Raise `CodecError` if one is malformed."""
+        context = Context()
+        if text:
+            context.run(self.set_values, self._values_in(text))
+        return context
+
+    def _values_in(self, text: str) -> dict[str, Any]:
+        try:
+            packed = _packed_values(text.encode("latin-1"))
+            return {name: self._codec.unpack(packed[name]) for name in self._variables if name in packed}
+        except (TypeError, ValueError, _msgpack.UnpackException) as error:
+            raise CodecError(str(error)) from None
 
 
 def _packed_values(data: bytes) -> dict[str, bytes]:

@@ -6,6 +6,7 @@ name that the runner has declared with `task`, and values are encoded as in acto
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError, RingcastError
@@ -14,6 +15,7 @@ from ...codec.exceptions import error_from_wire, error_to_wire
 from ...workers.callables import is_async, unwrapped
 from ...workers.execution import Order, Refusal, Refused, load_call
 from ...workers.packing.packer import Packer
+from ...workers.packing.variables import address_of_variable, pickling
 from ...workers.payloads import FILE_BYTES, Payload
 from ..options import declared
 
@@ -24,15 +26,18 @@ if TYPE_CHECKING:
 class Plain:
     """Converts between one node's payloads and plain values."""
 
-    def __init__(self, packer: Packer, codec: Codec) -> None:
-        """Use a `codec` without pickle."""
+    def __init__(self, packer: Packer, codec: Codec, variables: tuple[ContextVar[Any], ...]) -> None:
+        """Use a `codec` without pickle. The node carries `variables`."""
+        self._variables = variables
         self._packer = packer
         self._codec = codec
 
     def encode_order(self, order: Order) -> Order:
         """Convert an order for sending, up to the first task that needs pickle. Raise `Refused` if none is left."""
         calls: list[bytes] = []
+        carried = b""
         try:
+            carried = self._encode_carried(order.carried)
             function = self._packer.load(order.function)
             for payload in order.payloads:
                 called, args, kwargs = load_call(self._packer, order, function, payload)
@@ -41,7 +46,7 @@ class Plain:
         except RingcastError as error:
             if not calls:
                 raise Refused(Refusal(1, str(error))) from None
-        return order._replace(function=None, payloads=calls)
+        return order._replace(function=None, payloads=calls, carried=carried)
 
     def decode_order(self, order: Order, *, is_for_loop: bool) -> Order:
         """Convert a received order, or raise `Refused`."""
@@ -52,8 +57,11 @@ class Plain:
             raise Refused(Refusal(count, reason, is_forbidden=True))
         payloads: list[bytes] = []
         packed = None
+        carried = b""
         try:
-            packed = self._packer.pack(function)
+            carried = self._decode_carried(order.carried)
+            with pickling(self._variables):
+                packed = self._packer.pack(function)
             for call in order.payloads:
                 args, kwargs = self._codec.unpack(call)
                 payloads.append(self._packer.pack((None, args, kwargs)))
@@ -61,7 +69,22 @@ class Plain:
             if not payloads:
                 raise Refused(Refusal(1, str(error))) from None
         # Every field that a worker would unpickle is replaced, whatever the sender has put there.
-        return order._replace(function=packed, payloads=payloads, is_map=False, keep=False, initializer=None)
+        return order._replace(
+            function=packed, payloads=payloads, is_map=False, keep=False, initializer=None, carried=carried
+        )
+
+    def _encode_carried(self, carried: bytes) -> bytes:
+        """Return the values of carried variables by name, and no longer by their addresses on this node."""
+        if not carried:
+            return b""
+        return self._codec.pack({address.name: value for address, value in self._packer.load(carried)})
+
+    def _decode_carried(self, carried: bytes) -> bytes:
+        if not carried:
+            return b""
+        by_name = self._codec.unpack(carried)
+        values = [(address_of_variable(one), by_name[one.name]) for one in self._variables if one.name in by_name]
+        return self._packer.pack(values)
 
     def encode_result(self, result: Payload) -> Payload:
         """Convert a result for sending."""

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, CodecError, MailboxFull, NotAllowed
 
+from ...activation.turns.carry import CARRIED_MAX
 from ...links.link import PeerLink
 from ...links.revocation import PAUSE, reauthorize
 from ...transport import rpc
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from ...links.calls import OutstandingCall
     from ...links.sealed_calls import SealedCodec
     from ...routing.node_calls import NodeCalls
+    from ...routing.router import Router
 
 TASK_KEY = "ringcast:task"
 """The key by which a call, a credential or `authorize` tells a task from a message to an actor."""
@@ -57,9 +59,11 @@ class ExposedTasks:
         guard: AuthorizationGuard,
         seals: SealedCodec,
         config: NodeConfig,
+        router: Router,
     ) -> None:
         """Register the RPC methods for limited nodes. `dispatcher` must refuse if this node is limited itself."""
         self._tasks = Tasks(dispatcher, {"keep": False})
+        self._router = router
         self._guard = guard
         self._seals = seals
         self._config = config
@@ -69,7 +73,7 @@ class ExposedTasks:
         calls.serve_limited(rpc.CANCEL_TASK, self._cancel)
         guard.open_rpc_methods.update((rpc.RUN_TASK.name, rpc.CANCEL_TASK.name))
 
-    def run_for_client(self, call: OutstandingCall, caller: Identity, name: str, sealed: bytes) -> None:
+    def run_for_client(self, call: OutstandingCall, caller: Identity, name: str, sealed: bytes, carried: str) -> None:
         """Run a task for a call that the guard has allowed. The task is cancelled if the call ends first."""
 
         def on_done(task: asyncio.Task[Any]) -> None:
@@ -79,7 +83,7 @@ class ExposedTasks:
                 call.fail(error)
 
         try:
-            task = self._submit(name, sealed)
+            task = self._submit(name, sealed, carried)
         except Exception as error:
             if isinstance(error, NotAllowed):
                 self._guard.record_refusal(caller, error)
@@ -88,16 +92,28 @@ class ExposedTasks:
             task.add_done_callback(on_done)
             call.add_done_callback(lambda _: task.cancel())
 
-    def _submit(self, name: str, sealed: bytes) -> asyncio.Task[Any]:
+    def _submit(self, name: str, sealed: bytes, carried: str) -> asyncio.Task[Any]:
         function = exposed(name)
         if function is None:
             raise not_exposed(name, "the node to which the client is connected")
         args, kwargs = self._seals.arguments(sealed)
-        return self._tasks.submit(function, *args, **kwargs)
+        carry = self._router.carry
+        if carry is None:
+            return self._tasks.submit(function, *args, **kwargs)
+        return carry.context_with(carried).run(self._tasks.submit, function, *args, **kwargs)
 
-    async def _run(self, link: object, number: object, name: object, sealed: object) -> bytes | None:
+    async def _run(
+        self, link: object, number: object, name: object, sealed: object, carried: object = ""
+    ) -> bytes | None:
         """Run a task for a limited node, whose link the guard has inserted. Return None if it is not exposed here."""
-        if not (isinstance(link, PeerLink) and type(number) is int and type(name) is str and type(sealed) is bytes):
+        if not (
+            isinstance(link, PeerLink)
+            and type(number) is int
+            and type(name) is str
+            and type(sealed) is bytes
+            and type(carried) is str
+            and len(carried) <= CARRIED_MAX
+        ):
             raise CodecError("malformed request to run a task; check the sender's version of ringcast")
         caller = link.identity
         connection = link.connection
@@ -115,7 +131,7 @@ class ExposedTasks:
             raise MailboxFull(
                 f"node {link.node_id} holds too many tasks of limited nodes: submit fewer at a time", certainty=NOT_SENT
             )
-        task = self._submit(name, sealed)
+        task = self._submit(name, sealed, carried)
         pending[number] = task
         self._pending[link] = pending
         self._pending_bytes += len(sealed)

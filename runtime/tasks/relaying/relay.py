@@ -13,6 +13,8 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, NodeStopped, NotAllowed, U
 
 from ....actors.messages import TIMEOUT_MAX
 from ....actors.ref import CallOptions, UnknownRef, unknown_messages
+from ....discovery.window import release_of
+from ...activation.turns.carry import MARK, CarriedVariables, current_values
 from ...transport import rpc
 from ...workers.callables import name_of, unwrapped
 from ...workers.payloads import PAYLOAD_BYTES
@@ -37,8 +39,9 @@ IN_FLIGHT_MAX = 256
 class PlainPacking:
     """The `Packing` of a relay. A routine's function is only the arguments that a `partial` has bound."""
 
-    def __init__(self, codec: Codec) -> None:
+    def __init__(self, codec: Codec, carry: CarriedVariables | None) -> None:
         """Use a codec without pickle that nothing else uses."""
+        self._carry = carry
         self._codec = codec
         self._lock = threading.Lock()
 
@@ -58,7 +61,9 @@ class PlainPacking:
             raise NotAllowed(f"clients and limited nodes cannot set the options of {name_of(fn)}: give them to @task")
         _, bound_args, bound_kwargs = unwrapped(fn)
         payload = self.argument((bound_args, bound_kwargs))[0]
-        return Routine(name_of(fn), options, is_map=True, function=payload)
+        values = {} if self._carry is None else self._carry.values()
+        carried = self.argument(values)[0] if values else b""
+        return Routine(name_of(fn), options, is_map=True, function=payload, carried=carried)
 
     def argument(self, value: object, classes: object = None) -> Argument:
         """Pack a value."""
@@ -82,11 +87,14 @@ class Relay:
     slots = IN_FLIGHT_MAX
     most_slots = IN_FLIGHT_MAX
 
-    def __init__(self, host: HostServices, codec: Codec, send: Send, task_bytes: int) -> None:
-        """Run on the loop of `host`, and pack with a `codec` of its own."""
+    def __init__(
+        self, host: HostServices, codec: Codec, send: Send, task_bytes: int, carry: CarriedVariables | None
+    ) -> None:
+        """Run on the loop of `host`, and pack with a `codec` of its own. `send` runs under the submitter's `carry`."""
+        self._carry = carry
         self.loop = host.loop
         self.task_bytes = task_bytes
-        self.packing: Packing = PlainPacking(codec)
+        self.packing: Packing = PlainPacking(codec, carry)
         self.listeners: dict[Callable[[], None], None] = {}
         self.maps: set[UnfinishedMap] = set()
         self.stopped: str | None = None
@@ -160,6 +168,8 @@ class Relay:
         routine = span.routine
         try:
             args, kwargs = self._arguments_of(span)
+            if routine.carried and self._carry is not None:
+                self._carry.set_values(self.packing.load(routine.carried))
             returned = await self._send(routine.name, args, kwargs)
             result, size, _, _ = self.packing.argument(returned, {})
         except Exception as error:
@@ -190,20 +200,24 @@ def through_gateway(router: Router) -> Send:
     return send
 
 
-def through_members(host: HostServices, calls: NodeCalls, codec: Codec) -> Send:
+def through_members(host: HostServices, calls: NodeCalls, codec: Codec, carry: CarriedVariables | None) -> Send:
     """Return how a limited node sends a task: to the most senior member that exposes the function."""
     numbers = itertools.count()
 
     async def send(name: str, args: list[Any], kwargs: dict[str, Any]) -> Any:
         sealed = codec.pack([args, kwargs])
+        carried = current_values(carry).removeprefix(MARK)
         number = next(numbers)
         members = [
             member for member in host.members.values() if rpc.RUN_TASK.is_offered_by(member) and not member.leaving
         ]
         trusted = [member for member in members if member.has_secret]
         for member in trusted or members:
+            request = rpc.RUN_TASK(number, name, sealed, carried)
+            if release_of(member) == 12:  # It takes no carried values. Until 0.14.
+                request = rpc.RpcRequest[bytes | None](request.method, request.args[:-1])
             try:
-                result = await calls.call(member.id, rpc.RUN_TASK(number, name, sealed), seconds=TIMEOUT_MAX)
+                result = await calls.call(member.id, request, seconds=TIMEOUT_MAX)
             except asyncio.CancelledError:
                 calls.post(member.id, rpc.CANCEL_TASK(number))
                 raise

@@ -92,6 +92,7 @@ class Routine:
         least: The smallest chunk that the caller wants.
         seconds: The estimated running time of one task; None until one has run.
         task_bytes: The size of a recent task's argument or result, whichever is larger.
+        carried: The submitter's values of the carried variables, as its `Packing` has packed them; empty for none.
     """
 
     name: str
@@ -108,6 +109,7 @@ class Routine:
     finished: int = 0
     seconds: float | None = None
     task_bytes: int = PAYLOAD_BYTES
+    carried: bytes = b""
 
     @property
     def is_chunked(self) -> bool:

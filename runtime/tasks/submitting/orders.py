@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import itertools
 import pickle
+from contextvars import ContextVar
+from dataclasses import replace
 from typing import Any
 
 from ...workers.callables import is_async, name_of, unwrapped
 from ...workers.execution import Order
 from ...workers.kept import Kept
 from ...workers.packing.arrays import ArraySharing
+from ...workers.packing.carried_values import CarriedValuePacker
 from ...workers.packing.functions import captured, digest_of
 from ...workers.packing.packer import Packer
+from ...workers.packing.variables import pickling
 from ...workers.payloads import FILE_BYTES, NUMBERS, PAYLOAD_BYTES, Classes
 from ..dispatch.dask_pool import BATCH, DiskShuffles
 from ..dispatch.dispatcher import Argument
@@ -30,8 +34,12 @@ FUNCTION_BYTES = 8192
 class Orders:
     """The `Packing` of a member."""
 
-    def __init__(self, packer: Packer, transfers: Transfers, shuffles: DiskShuffles) -> None:
-        """Store large values with `packer`, and release them through `transfers`."""
+    def __init__(
+        self, packer: Packer, transfers: Transfers, shuffles: DiskShuffles, variables: tuple[ContextVar[Any], ...]
+    ) -> None:
+        """Store large values with `packer`, and release them through `transfers`. The node carries `variables`."""
+        self._carried = CarriedValuePacker(variables, packer.pack)
+        self._routines_with_values: dict[tuple[Routine, bytes], Routine] = {}
         self._packer = packer
         self._transfers = transfers
         self._shuffles = shuffles
@@ -50,6 +58,8 @@ class Orders:
 
         parts = captured(fn)
         routine = self._shared_routine(fn, options, parts)
+        if carried := self._carried.packed():
+            routine = self._routine_with(routine, carried)
         if parts and not kwargs and NUMBERS.issuperset(map(type, args)):
             payload = pickle.dumps((None, args, kwargs), 5)  # numbers need none of the packer's work
             return Span(routine, receiver, 0, [payload], PAYLOAD_BYTES + len(payload))
@@ -65,11 +75,17 @@ class Orders:
         """Pack the function of a `map`."""
         routine = self._new_routine(fn, options, is_packed=True)
         routine.is_map = True
+        routine.carried = self._carried.packed()
         return routine
 
     def argument(self, value: object, classes: Classes | None = None, file_bytes: int = FILE_BYTES) -> Argument:
         """Pack a value, which arrives with its `Kept` handles replaced by their values."""
-        payload, size, holds, file = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
+        if self._carried.variables:
+            with pickling(self._carried.variables):  # A script's function is sent with the variables that it names.
+                packed = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
+        else:
+            packed = self._packer.dump(value, is_argument=True, file_bytes=file_bytes, classes=classes)
+        payload, size, holds, file = packed
         kept = [held for held in holds if isinstance(held, Kept)]
         prefers = max(kept, key=lambda held: held.size).node if kept else None
         if file is not None:
@@ -101,6 +117,7 @@ class Orders:
             options.keep,
             options.timeout,
             payloads,
+            carried=routine.carried,
         )
         if group is None or routine.is_async:
             return order
@@ -120,9 +137,20 @@ class Orders:
 
         if len(self._routines) >= ROUTINES_CACHED:
             self._routines.clear()
+            self._routines_with_values.clear()
         routine = self._new_routine(fn, options, is_packed=bool(parts))
         self._routines[key] = (routine, parts)  # while the parts are alive, no other objects get the ids in the key
         return routine
+
+    def _routine_with(self, routine: Routine, carried: bytes) -> Routine:
+        """Return a routine for the calls with these values. They cannot share a chunk with other calls."""
+        found = self._routines_with_values.get((routine, carried))
+        if found is None:
+            if len(self._routines_with_values) >= ROUTINES_CACHED:
+                self._routines_with_values.clear()
+            found = replace(routine, carried=carried)
+            self._routines_with_values[routine, carried] = found
+        return found
 
     def _new_routine(self, fn: Any, options: TaskOptions, *, is_packed: bool) -> Routine:
         routine = Routine(name_of(fn), options, is_async(fn), declaration_of(fn) is not None)

@@ -16,10 +16,12 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, WorkerLost
 from ringcast.system.processes import WorkerStarter
 
+from ...activation.turns.carry import variables_of
 from ..application.importer import Modules
 from ..application.sources import Sources
 from ..execution import Death, DedicatedWorker, Dedication, Program, Scope
 from ..output import log_levels, show
+from ..packing.carried_values import CarriedValuePacker
 from ..packing.functions import is_script
 from ..packing.packer import Packer
 from ..payloads import Payload, handles_in
@@ -91,6 +93,7 @@ class DedicatedProcess:
     Attributes:
         code_version: The `Launcher.code_version` with which it was started.
         gone: Completes when the process and its subprocesses have ended.
+        carried: Packs the values of the carried variables for its calls.
         is_ending: Whether it has ended, or has been told to.
         is_killed: Whether this node has killed it.
     """
@@ -103,6 +106,7 @@ class DedicatedProcess:
         self.is_killed = False
         self._host = host
         self._packer = packer
+        self.carried = CarriedValuePacker(variables_of(host.router.carry), packer.pack)
         self._numbers: dict[object, int] = {}
         """The functions that need to be sent only once."""
         self._delivered: set[int] = set()

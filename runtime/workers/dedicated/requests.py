@@ -19,6 +19,7 @@ from ringcast.system.standard_streams import StandardStreams
 
 from ..execution import completed
 from ..packing.packer import Packer
+from ..packing.variables import import_variables, setting_values
 from ..payloads import Payload, handles_in
 from ..worker_main import WorkerMain
 from .job_memory import explained, pause_watching, set_process_used, watch_memory
@@ -141,8 +142,8 @@ class RequestHandler:
                 raise
             return UNSENDABLE, reason_of(error)
 
-    def _invoke(self, call: PackedCall, *first: object) -> Any:
-        """Run a call, with `first` in front of its own arguments."""
+    def _invoke(self, call: PackedCall, *first: object, carried: bytes = b"") -> Any:
+        """Run a call under the `carried` values, with `first` in front of its own arguments."""
         number, packed_function, packed_args, packed_kwargs = call
         packer = self._packer
         if packed_function is None:
@@ -153,33 +154,46 @@ class RequestHandler:
                 self._functions[number] = function
         args = load(packer, packed_args)
         kwargs: dict[str, object] = load(packer, packed_kwargs) or {}
-        return completed(function(*first, *args, **kwargs))
+        if not carried:
+            return completed(function(*first, *args, **kwargs))
+        with self._setting(carried):  # only now, because loading a script's code makes the stand-ins of its variables
+            return completed(function(*first, *args, **kwargs))
 
-    def _set_up(self, call: PackedCall) -> object:
+    def _setting(self, carried: bytes) -> contextlib.AbstractContextManager[object]:
+        """Set the caller's carried variables during a block."""
+        if not carried:
+            return contextlib.nullcontext()
+        values = self._packer.load(carried)
+        import_variables(address for address, _ in values)
+        return setting_values(values)
+
+    def _set_up(self, call: PackedCall, carried: bytes = b"") -> object:
         """Run a factory or an initializer. What it puts into a script's globals lasts as long as the process."""
         scripts = self._packer.scripts
         with contextlib.nullcontext() if scripts is None else scripts.initializing():
-            return self._invoke(call)
+            return self._invoke(call, carried=carried)
 
     # ---- an isolated object ----------------------------------------------------------------------
 
-    def _create(self, call: PackedCall) -> None:
+    def _create(self, call: PackedCall, carried: bytes) -> None:
         if WorkerMain.is_this_process:  # a simulation runs this in the node's own process
             free_shared_memory_at_exit()
-        created = self._set_up(call)
+        created = self._set_up(call, carried)
         self._object = created
         if isinstance(created, contextlib.AbstractContextManager):
-            self._exits.enter_context(cast("contextlib.AbstractContextManager[object]", created))
+            with self._setting(carried):
+                self._exits.enter_context(cast("contextlib.AbstractContextManager[object]", created))
 
-    def _call(self, call: PackedCall) -> object:
-        return self._invoke(call, self._object)
+    def _call(self, call: PackedCall, carried: bytes) -> object:
+        return self._invoke(call, self._object, carried=carried)
 
-    def _next_item(self, call: PackedCall | None, stream: int) -> tuple[object, ...]:
+    def _next_item(self, call: PackedCall | None, stream: int, carried: bytes) -> tuple[object, ...]:
         """Return a tuple with a stream's next item, or an empty one at its end. Only its first request has a call."""
         if call is not None:
-            self._streams[stream] = _generator_of(self._invoke(call, self._object))
+            self._streams[stream] = _generator_of(self._invoke(call, self._object, carried=carried))
         try:
-            return (next(self._streams[stream]),)
+            with self._setting(carried):
+                return (next(self._streams[stream]),)
         except StopIteration:
             del self._streams[stream]
             return ()

@@ -6,7 +6,7 @@ worker imports this module, so it imports next to nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
@@ -87,20 +87,23 @@ def run_with_carried_values(line: NodeLine, operation: Operation) -> Any:
     return line.run(operation)
 
 
-def call_and_forget_carried_values[R](call: Callable[[], R]) -> R:
-    """Call a job or a task, and keep the carried variables that it sets from the next one in its process.
+def call_with_carried_values[R](call: Callable[[], R], bindings: Mapping[ContextVar[Any], Any]) -> R:
+    """Call a task under its submitter's values, and leave no carried variable to the next task in its process.
 
-    Other variables last, because a module that it imports may set one for good, such as the context of `decimal`.
+    Other variables last, as in any pool, because a module that the task imports may set one for good.
     """
     line = current_line.get() or process_line
-    if line is None or not line.carried_names:
+    names = () if line is None else line.carried_names
+    if not names and not bindings:
         return call()
     context = copy_context()
+    for variable, value in bindings.items():
+        context.run(variable.set, value)
     try:
         return context.run(call)
     finally:
         for variable, value in context.items():
-            if variable.name not in line.carried_names:
+            if variable not in bindings and variable.name not in names:
                 variable.set(value)
 
 

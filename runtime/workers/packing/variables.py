@@ -1,8 +1,8 @@
-"""How a job's process finds its own copies of the variables of ``Node(carry=…)``.
+"""How a worker process finds its own copies of the variables of ``Node(carry=…)``.
 
 A `ContextVar` cannot be pickled. So the node looks once for the modules that hold each, and the worker looks there too.
-Workers never import a script, so they make a stand-in for a variable that a script's job names and no module holds.
-A job in the node's own process, as in a simulation, gets the node's variable.
+Workers never import a script, so they make a stand-in for a variable that a script's code names and no module holds.
+Code in the node's own process, as in a simulation, gets the node's variable.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class VariableAddress(NamedTuple):
 
 
 AddressedValues = list[tuple[VariableAddress, Any]]
-"""The variables that are set for an attempt, with their values."""
+"""The variables that are set for an attempt or a call, with their values."""
 
 
 # ---- on the node ----
@@ -144,6 +144,29 @@ def _imported_variable(address: VariableAddress) -> ContextVar[Any]:
 
 def _stand_in(address: VariableAddress, options: dict[str, Any]) -> ContextVar[Any]:
     return _known.setdefault(address.key, ContextVar(address.name, **options))
+
+
+class ReceivedValues:
+    """The values for the tasks of one order. Each variable is looked up only until it is found."""
+
+    def __init__(self, values: AddressedValues) -> None:
+        self._values = values
+        self._found: dict[ContextVar[Any], Any] | None = None
+        import_variables(address for address, _ in values)
+
+    def bindings(self) -> dict[ContextVar[Any], Any]:
+        """Return this process's variables with their values. Load the task first, which may make stand-ins."""
+        if self._found is not None:
+            return self._found
+        found = [address.find() for address, _ in self._values]
+        # No code here can read a variable that is missing. But calls through `own_node` pass it on by its name.
+        bindings = {
+            variable or ContextVar[Any](address.name): value
+            for variable, (address, value) in zip(found, self._values, strict=True)
+        }
+        if None not in found:
+            self._found = bindings
+        return bindings
 
 
 def setting_values(values: AddressedValues) -> contextlib.ExitStack[bool | None]:

@@ -224,7 +224,7 @@ class TestEveryPlace:
         finally:
             TENANT.reset(token)
         inherits_context = place == "thread" and getattr(sys.flags, "thread_inherit_context", False)
-        assert seen == ["nobody" if place == "task" else "acme", "acme" if inherits_context else "nobody"]
+        assert seen == ["acme", "acme" if inherits_context else "nobody"]
 
 
 def report_progress(progress: Notes, number: int) -> None:

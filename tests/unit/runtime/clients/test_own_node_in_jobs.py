@@ -130,7 +130,7 @@ async def check_tenants(node: Node) -> None:
     tenant.set("admin")
     assert await result_of(node, bill, [None, "acme", "zeta"]) == ["admin", "acme", "zeta"]
     assert await result_of(node, bill, [None, "zeta"]) == ["admin", "zeta"]
-    assert await node.tasks().map(bill_in_task, ["acme", None] * 10) == ["acme", "-"] * 10
+    assert await node.tasks().map(bill_in_task, ["acme", None] * 10) == ["acme", "admin"] * 10
 
 
 @simulated
