@@ -22,6 +22,7 @@ from ..runtime.durable.enqueue.connections import ApplicationConnection
 from ..runtime.durable.enqueue.sender import Inserter, find_in_catalog, require_connection, run_blocking
 from ..runtime.jobs.definition import JobFunction, require_job
 from ..runtime.stores.enqueue_statements import DATABASE, Location
+from ._carrying import values_to_send
 from ._database import SCHEMA, named_store
 
 if TYPE_CHECKING:
@@ -131,7 +132,7 @@ def _fetch(statement: str, parameters: list[Any]) -> list[Any]:
 
 @functools.cache
 def _sender_for(address: str | None) -> ClientSender:
-    return ClientSender(new_codec, _inserter_for(address))
+    return ClientSender(new_codec, _inserter_for(address), carried=functools.partial(values_to_send, new_codec))
 
 
 @functools.cache

@@ -39,6 +39,30 @@ def test_a_worker_runs_the_jobs_of_committed_transactions(project: Project) -> N
     assert project.query(f"SELECT id FROM ringcast.ringcast_state WHERE id LIKE '%{job_id}%'")
 
 
+TENANT_JOBS = """
+from contextvars import ContextVar
+tenant = ContextVar("tenant", default="nobody")
+
+@job
+def note_tenant(prefix: str, is_first: bool = True) -> None:
+    Note.objects.create(text=f"{prefix} {tenant.get()}")
+    if is_first:
+        send(note_tenant, f"after {prefix}", False)
+"""
+
+
+def test_send_carries_the_variables_of_the_setting(project: Project) -> None:
+    project.append("shop/jobs.py", TENANT_JOBS)
+    project.append("shop/settings.py", "RINGCAST_CARRY = ['shop.jobs.tenant']\n")
+    project.migrate()
+    project.script("send(jobs.note_tenant, 'unset'); jobs.tenant.set('acme'); send(jobs.note_tenant, 'set')")
+    with project.running("manage.py", "ringcast", "up"):
+        project.wait_for_notes("unset nobody", "after unset nobody", "set acme", "after set acme")
+
+    project.append("shop/settings.py", "RINGCAST_CARRY = ['shop.jobs.write']\n")
+    assert "not the path of a ContextVar" in project.script("send(jobs.write, 'refused')", code=1)
+
+
 def test_several_workers_get_the_settings_of_the_command_line(project: Project) -> None:
     project.migrate()
     project.script("send(jobs.write, 'plain'); send(tasks.write_async, 'async')")
