@@ -72,19 +72,25 @@ def test_private_properties_are_allowed() -> None:
     assert actor_type(body(_total=property(one))).messages == {}
 
 
-def test_an_async_on_method_that_is_no_hook_is_refused() -> None:
-    async def on_message(self: Any) -> None: ...
+@pytest.mark.parametrize("name", ["on_payment", "on_message", "on_status", "on_step", "on_stop_button"])
+def test_a_handler_may_begin_with_on(name: str) -> None:
+    async def handle(self: Any) -> None: ...
 
-    with pytest.raises(TypeError, match=r"on_message is not a hook.*on_start, on_stop, on_terminated"):
-        body(on_message=on_message)
-
-
-def test_an_async_generator_with_an_on_prefix_is_refused() -> None:
-    async def on_items(self: Any) -> AsyncGenerator[int]:
+    async def stream(self: Any) -> AsyncGenerator[int]:
         yield 1
 
-    with pytest.raises(TypeError, match="on_items is not a hook"):
-        body(on_items=on_items)
+    for function in (handle, stream):
+        assert name in actor_type(body(**{name: function})).messages
+
+
+@pytest.mark.parametrize(
+    ("name", "meant"), [("on_stpo", "on_stop"), ("on_starting", "on_start"), ("on_terminate", "on_terminated")]
+)
+def test_a_misspelt_hook_is_refused(name: str, meant: str) -> None:
+    async def handle(self: Any) -> None: ...
+
+    with pytest.raises(TypeError, match=rf"{name} is not a hook.*did you mean {meant}\?"):
+        body(**{name: handle})
 
 
 def test_hooks_and_private_coroutines_are_no_messages() -> None:
