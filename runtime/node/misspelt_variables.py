@@ -27,6 +27,9 @@ _DECLARED_DEVICE = re.compile(r"^gpu:|:.*=", re.IGNORECASE)
 _MEANT_INSTEAD = {"RINGCAST_SEED": "RINGCAST_DISCOVERY=seeds:HOST:PORT", "RINGCAST_DEVICE": "RINGCAST_DEVICES"}
 """Nobody sets these two for a node, so a similar name stands for something else."""
 
+_OWN_MEANING = frozenset({"RINGCAST_HOST"})
+"""Near to a setting, but usually an application's own variable: here the address of a node."""
+
 _SIMILARITY_MIN = 0.8
 
 
@@ -39,7 +42,7 @@ def refuse_misspelt(environment: Mapping[str, str], given_in_code: Collection[st
     """
     present = {name for name in environment if name.startswith(_PREFIX) and unquoted(environment[name])}
     settled = {*present, *given_in_code}
-    for name in sorted(present - KNOWN):
+    for name in sorted(present - KNOWN - _OWN_MEANING):
         if not _SERVICE_LINK.search(name) and (known := _known_like(name, settled)) is not None:
             raise ConfigError(
                 f"{name} is not a ringcast variable: did you mean {_MEANT_INSTEAD.get(known, known)}? "
@@ -57,11 +60,16 @@ def _known_like(name: str, settled: Collection[str]) -> str | None:
     if synonyms and name.upper() not in KNOWN:
         # The application may read this one itself, such as RINGCAST_STORE_URL, and pass it as store=.
         return None if any(known in settled for known in synonyms) else synonyms[-1]
-    by_letters = {_letters(known): known for known in KNOWN}
+    # A whole further word, as in RINGCAST_SECRET_ARN, is no slip of the fingers.
+    by_letters = {_letters(known): known for known in KNOWN if not _words(known) < _words(name)}
     letters = _letters(name)
     similar = difflib.get_close_matches(letters, by_letters, 1, _SIMILARITY_MIN)
     swapped = [other for other in by_letters if sorted(other) == sorted(letters)]
     return next((by_letters[other] for other in similar + swapped), None)
+
+
+def _words(name: str) -> set[str]:
+    return set(name.upper().split("_"))
 
 
 def _letters(name: str) -> str:

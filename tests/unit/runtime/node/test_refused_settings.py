@@ -116,6 +116,8 @@ def test_one_machine_needs_no_listen(monkeypatch: pytest.MonkeyPatch) -> None:
         ("SOTRE", "STORE"),
         ("LGO", "LOG"),
         ("LABEL", "LABELS"),
+        ("SECRET_FIEL", "SECRET_FILE"),
+        ("STORE_DURABEL", "STORE_DURABLE"),
         ("STORE_URL", "STORE"),
         ("CLUSTER_NAME", "CLUSTER"),
         ("SECRET_PATH", "SECRET_FILE"),
@@ -140,6 +142,12 @@ def test_other_variables_are_no_mistakes(monkeypatch: pytest.MonkeyPatch) -> Non
     monkeypatch.setenv("RINGCAST_DATADIR", "")
     monkeypatch.setenv("RINGCAST_DEVICE", "0,1")
     assert Node(discovery=[], store=os.environ["RINGCAST_STORE_URL"])._options.has_store
+
+
+@pytest.mark.parametrize("name", ["HOST", "SECRET_ARN", "SECRET_ID", "OLD_SECRET", "CLUSTER_ID"])
+def test_an_application_may_have_variables_of_its_own(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv(f"RINGCAST_{name}", "its own")
+    Node(discovery=[])
 
 
 @pytest.mark.parametrize("value", ["GPU:0", "camera:0=1"])
