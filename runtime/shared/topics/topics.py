@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Callable
 from functools import partial
@@ -10,7 +11,7 @@ from itertools import accumulate, pairwise
 from typing import Any, cast
 
 from ringcast._timing.clock import boot_time, monotonic
-from ringcast.errors import NOT_SENT, CallTimeout, CodecError, ConfigError, MailboxFull
+from ringcast.errors import NOT_SENT, CallTimeout, CodecError, ConfigError, MailboxFull, RingcastError
 
 from ....actors.actor import Actor
 from ....actors.topics import Inbox, Topic, WhenFull
@@ -24,7 +25,7 @@ from ...transport import rpc
 from ..owner import OwnedService, Owner, shard_of
 from ..shared import Shared, shared_of
 from .hub import Hub
-from .kept_names import KeptNames, last_kept
+from .kept_names import TIMEOUT, KeptNames, KeptPublication, last_kept
 from .publisher import BATCH_BYTES, Publisher
 from .rules import TopicRules, TopicState
 
@@ -110,6 +111,20 @@ class Topics(OwnedService[TopicState]):
         if publisher.burst_bytes > BATCH_BYTES:
             publisher.burst_bytes = 0
             await asyncio.sleep(0)
+
+    async def pass_on(self, kept: KeptPublication, packed: bytes | None = None) -> None:
+        """Send a kept topic's message to the subscribers without ``keep=``. It is stored, so this raises nothing."""
+        name = kept.topic
+        publisher = self.publishers.get(name)
+        has_subscribers = name in self.hubs or (publisher is not None and bool(publisher.outlets))
+        if kept.is_passed_on or (publisher is not None and publisher.has_copy and not has_subscribers):
+            return
+        with contextlib.suppress(RingcastError):
+            packed = packed or self.host.codec.pack(kept.message)
+            if not self.try_publish(name, packed):
+                # Most kept topics have no such subscriber, and must not wait long to learn that.
+                await self.publish(name, packed, math.inf if has_subscribers else monotonic() + TIMEOUT)
+            kept.is_passed_on = True
 
     async def refuse_if_only_kept(self, name: str, deadline: float = math.inf) -> None:
         """Raise `ConfigError` if a name is in use as a kept topic, and nobody subscribes to it without ``keep=``."""
@@ -341,9 +356,12 @@ class LiveTopic[T](Topic[T]):
     async def publish(self, message: T, *, key: Any = None) -> None:
         """Send a message. In a turn of a durable actor, it is sent when the turn has been saved."""
         packed = self._pack(self._shared.host.codec, message)
+        kept = last_kept.get() and self._take_last_kept(message)
+        if kept is not None and kept.is_passed_on:
+            return
         turn = running_turn()
         topics = self._topics
-        if turn is None and topics is not None and topics.try_publish(self.name, packed):
+        if kept is None and turn is None and topics is not None and topics.try_publish(self.name, packed):
             return
         topics = self.connect()
         if len(packed) > (most := topics.peers.config.max_message_bytes):
@@ -356,14 +374,23 @@ class LiveTopic[T](Topic[T]):
             check_not_fenced(turn.cell)
             if turn.cell.holds(turn.envelope):  # a task that has outlived its turn has no deadline
                 deadline = turn.envelope.deadline
-        kept = last_kept.get()
-        if kept is None or kept[0] != self.name or kept[1] is not message:
+        if kept is None:
             await topics.refuse_if_only_kept(self.name, deadline)  # while a durable turn can still fail
+        else:
+            kept.is_passed_on = True
         if turn is not None and (transaction := open_transaction()) is not None:
             transaction.defer(partial(topics.publish, self.name, packed))
             return
         if not topics.try_publish(self.name, packed):
             await topics.publish(self.name, packed, deadline)
+
+    def _take_last_kept(self, message: T) -> KeptPublication | None:
+        """Return the record of this message, if the task has just published it with ``keep=``."""
+        kept = last_kept.get()
+        if kept is None or kept.message is not message or kept.topic != self.name:
+            return None
+        last_kept.set(None)
+        return kept
 
     def _as_message(self, method: str, /, *args: Any, **kwargs: Any) -> tuple[Callable[..., Any], tuple[Any, ...]]:
         """Return the relay's message and its arguments that do what `publish` does; for `Context.send`."""
@@ -373,6 +400,8 @@ class LiveTopic[T](Topic[T]):
         return self._shared.ref(TopicRelay, self.name).publish, (self._storable(*args, **kwargs),)
 
     def _storable(self, message: T, *, key: Any = None) -> bytes:
+        if (kept := self._take_last_kept(message)) is not None:
+            kept.is_passed_on = True
         return self._pack(self._shared.store.codec, message)
 
     def _pack(self, codec: Codec, message: T) -> bytes:

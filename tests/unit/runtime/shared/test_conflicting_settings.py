@@ -107,18 +107,52 @@ async def test_a_durable_turn_that_publishes_without_keep_is_not_saved() -> None
         assert await c.ref(Till, 1).payments() == 0
 
 
+@pytest.mark.parametrize("publisher", [0, 1])
 @simulated
-async def test_one_name_serves_a_live_topic_and_a_kept_one() -> None:
-    async def both(node: Node) -> list[int]:
+async def test_a_subscriber_without_keep_gets_each_message_of_the_name_once(publisher: int) -> None:
+    async def publish_all(node: Node) -> None:
+        live, kept = node.topic("paid", int), node.topic("paid", int, keep=60)
+        await live.publish(1)
+        await kept.publish(2)
+        await kept.publish(3)
+        await live.publish(3)  # as a program does that switches to the kept topic
+        await live.publish(4)
+
+    async def read(node: Node) -> list[int]:
         live, kept = node.topic("paid", int), node.topic("paid", int, keep=60)
         async with live.subscribe() as screen, kept.subscribe(cursor="books") as books:
-            await live.publish(1)
-            await kept.publish(2)
-            await live.publish(3)
-            return [await anext(screen), await anext(books), await anext(screen)]
+            return [await anext(inbox) for inbox in (screen, screen, screen, screen, books, books)]
 
     async with cluster(2, hosts=[]) as c:
-        assert await c.node(0).run(both) == [1, 2, 3]
+        reading = asyncio.ensure_future(c.node(0).run(read))
+        await asyncio.sleep(5)
+        await c.node(publisher).run(publish_all)
+        assert await reading == [1, 2, 3, 4, 2, 3]
+
+
+class Register(DurableActor[int]):
+    async def pay(self, cents: int, *, fails: bool = False, sends_to_both: bool = False) -> None:
+        await self.context.send(self.context.topic("paid", int, keep=60).publish, cents)
+        if sends_to_both:
+            await self.context.send(self.context.topic("paid", int).publish, cents)
+        if fails:
+            raise ValueError(cents)
+
+
+@simulated
+async def test_a_subscriber_without_keep_gets_what_a_saved_turn_has_sent() -> None:
+    async def scenario(node: Node) -> list[int]:
+        register = node.ref(Register, 1)
+        async with node.topic("paid", int).subscribe() as screen:
+            with pytest.raises(ValueError, match="1"):
+                await register.pay(1, fails=True)
+            await register.pay(2, sends_to_both=True)
+            await asyncio.sleep(5)
+            await register.pay(3)
+            return [await anext(screen), await anext(screen)]
+
+    async with cluster(2) as c:
+        assert await c.node(0).run(scenario) == [2, 3]
 
 
 @simulated
