@@ -27,6 +27,7 @@ from ringcast.security.generated_secrets import (
 from ringcast.security.private import user_data, usual_data
 from ringcast.system.mounts import Mount, mount_of
 
+from ..checkpoints.folders import default_root
 from ..durable.access.borrowing.lenders import no_store_error
 from ..stores import Store
 
@@ -227,3 +228,20 @@ def _is_test_run() -> bool:
     """Return whether pytest has given this process a temporary data folder, or it is ``python -m unittest``."""
     main = getattr(sys.modules.get("__main__"), "__spec__", None)
     return user_data() != usual_data() or getattr(main, "name", "") == "unittest.__main__"
+
+
+def checkpoint_refusal(*, is_serving: bool) -> str:
+    """Return why a node on the loopback must not save checkpoints in the default folder, or an empty string."""
+    try:
+        if _is_test_run():
+            return ""
+        folder = default_root()
+    except ConfigError, OSError:  # There is no default folder, as the save will say.
+        return ""
+    mount = mount_of(folder)
+    why = "" if mount is None else why_lost(folder / "a file", mount, os.environ, is_serving=is_serving)
+    return why and (
+        f"checkpoints would be lost with this container, and no other machine can have a copy: {why}. "
+        "Set RINGCAST_DATA_DIR to a folder on a volume. If they may be lost, set "
+        f"RINGCAST_DATA_DIR={folder.parent / 'node'}"
+    )

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import os
 import socket
 import weakref
@@ -47,7 +48,7 @@ from ..stores.interfaces import Loss
 from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control
-from .default_store import DefaultStore
+from .default_store import DefaultStore, checkpoint_refusal
 from .handover import hand_over, wait_out_lease_gap
 from .hosting import hosted_with
 from .lent_file import remember_lent_file, require_lent_file
@@ -231,6 +232,7 @@ class NodeInstance:
         self._judge_default_store(is_serving=is_serving)
         is_alone = self.options.describe(self.options.trust).looks == NO_DISCOVERY
         self.parts.store.may_only_read = is_alone and not self._has_declared_serving
+        self._judge_checkpoint_folder(is_serving=is_serving)
 
         self._first_view = self.loop.create_future()
         classes = self._hosted()
@@ -257,6 +259,11 @@ class NodeInstance:
     def _judge_default_store(self, *, is_serving: bool) -> None:
         if isinstance(self.options.store, DefaultStore):
             self.parts.store.refusal = self.options.store.refusal(is_serving=is_serving)
+
+    def _judge_checkpoint_folder(self, *, is_serving: bool) -> None:
+        # A node on the network has members on other machines, whose copies outlast its container.
+        if self.options.is_local and self.options.archive is None:
+            self.parts.checkpoints.require_lasting_folder(functools.partial(checkpoint_refusal, is_serving=is_serving))
 
     def _require_fit_store(self) -> None:
         """Stop a service whose durable actors or jobs would all fail, before a platform takes it for healthy."""
@@ -329,6 +336,7 @@ class NodeInstance:
         """See `Node.serve_forever`."""
         if self.state != "stopped":
             self._judge_default_store(is_serving=True)
+            self._judge_checkpoint_folder(is_serving=True)
             self._require_fit_store()
             await self.parts.store.stop_only_reading()
             if self.parts.store.successes:  # Its first durable use is past, and active actors would go on saving.
