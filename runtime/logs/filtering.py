@@ -1,7 +1,8 @@
 """Works out what the application's filters and formatters leave of a record, for ``ringcast logs``.
 
 A record is dropped if a filter objects to its content. One that only selects by level or by logger does not object.
-Its text is the message and the traceback, unless a formatter has changed those. Then it is what that has written.
+Its text is the message and the traceback, unless a formatter or a handler's ``emit`` has changed those. Then it is what
+that has written.
 
 Some records reach a handler later or never. Copies of its filters are asked about those, because a filter may count
 what it sees, and would then drop other records than it does without ringcast.
@@ -35,6 +36,7 @@ class Verdicts:
     Attributes:
         takers: The handlers that write it, each with the record as it has got it.
         rejecters: The handlers whose filters have rejected it.
+        written: What each handler with an ``emit`` of its own was seen to write.
     """
 
     def __init__(self, record: logging.LogRecord) -> None:
@@ -42,6 +44,7 @@ class Verdicts:
         self.record = record
         self.takers: list[tuple[logging.Handler, logging.LogRecord]] = []
         self.rejecters: list[logging.Handler] = []
+        self.written: dict[logging.Handler, list[str]] = {}
         self._is_dropped = False
         self._earlier_text: str | None = None
 
@@ -88,7 +91,10 @@ class Verdicts:
         texts = [present]
         for handler, record in self.takers:
             plain = present if record is self.record else _plain_text(record)
-            written = plain if _is_plain(handler) else without_colours(handler.format(copy.copy(record)))
+            if seen := "".join(self.written.get(handler, ())).strip():
+                written = without_colours(seen)
+            else:
+                written = plain if _is_plain(handler) else without_colours(handler.format(copy.copy(record)))
             is_whole = plain in written or letters_and_digits(plain) in letters_and_digits(written)
             texts.append(plain if is_whole else written)
 

@@ -20,6 +20,7 @@ from typing import Any, Protocol
 
 from .filtering import Verdicts, is_own
 from .keeping import current_keeper, is_keeping
+from .own_emit import has_own_emit, observing_writes
 from .reporters import handlers_of, unguarded
 
 Keep = Callable[[int, str], None]
@@ -218,7 +219,11 @@ def watch_records() -> None:
         key = passage.expect_listener(self) if isinstance(self, logging.handlers.QueueHandler) else None
         passage.running.append(self)
         try:
-            outcome = handle(self, record)
+            if has_own_emit(type(self)):
+                with observing_writes(self, passage.verdicts.written.setdefault(self, [])):
+                    outcome = handle(self, record)
+            else:
+                outcome = handle(self, record)
         finally:
             passage.running.remove(self)
         passage.note(self, record, outcome)

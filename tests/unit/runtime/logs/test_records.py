@@ -212,6 +212,35 @@ class Delegating(logging.Handler):
         self.inner.handle(record)
 
 
+class MaskingWriter(logging.StreamHandler[io.StringIO]):
+    def emit(self, record: logging.LogRecord) -> None:
+        self.stream.write(self.format(record).replace("hunter2", "***") + "\n")
+
+
+class MaskingCopier(logging.StreamHandler[io.StringIO]):
+    def emit(self, record: logging.LogRecord) -> None:
+        copied = logging.makeLogRecord(vars(record))
+        redact(copied)
+        super().emit(copied)
+
+
+class MaskingPrinter(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        print(record.getMessage().replace("hunter2", "***"))
+
+
+@pytest.mark.parametrize("kind", [MaskingWriter, MaskingCopier, MaskingPrinter])
+def test_what_a_handler_redacts_in_emit_is_not_kept(kind: Any, capsys: pytest.CaptureFixture[str]) -> None:
+    stream = io.StringIO()
+    made = kind() if kind is MaskingPrinter else kind(stream)
+    with kept(handler(), made) as texts:
+        app.warning("the password is %s", "hunter2")
+        app.warning("no secret")
+    assert texts == ["the password is ***", "no secret"]
+    assert stream.getvalue() + capsys.readouterr().out == "the password is ***\nno secret\n"
+    assert getattr(made, "stream", stream) is stream
+
+
 class AsJson(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         return json.dumps({"message": record.getMessage(), "error": repr(record.exc_info and record.exc_info[1])})
