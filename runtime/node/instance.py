@@ -136,7 +136,7 @@ class NodeInstance:
         self._config = options.config
         self._dead_letters = dead_letters
 
-        self._has_declared_serving = False
+        self.has_declared_serving = False
         self._leaving: asyncio.Task[None] | None = None
         self._first_view: asyncio.Future[None] | None = None
         self._start_finished = asyncio.Event()
@@ -318,9 +318,9 @@ class NodeInstance:
 
     def declare_serving(self) -> None:
         """Tell the cluster that this node is no passing script, so that it gets its share of the actors."""
-        if self._has_declared_serving or self.state not in ("new", "running"):
+        if self.has_declared_serving or self.state not in ("new", "running"):
             return
-        self._has_declared_serving = True
+        self.has_declared_serving = True
         view = self._host.view
         spared_up_to = NOBODY if view is None else last_to_spare(view, self.parts.groups.hosts(view).values(), self.id)
         self.membership.declare_serving(spared_up_to)

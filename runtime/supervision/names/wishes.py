@@ -102,6 +102,11 @@ class SpawnWishes:
             wish = self._wishes.setdefault(row.actor, self._wish_for(row))
             await asyncio.wait([self._pursue(row.actor, wish)], timeout=SPAWN_WAIT)
 
+    def spec_of(self, actor: ActorId) -> bytes | None:
+        """Return the encoded arguments and placement that this process wishes for, if any."""
+        wish = self._wishes.get(actor)
+        return None if wish is None else wish.spec
+
     def withdraw(self, actor: ActorId) -> None:
         """Drop the wish of a spawn that has failed."""
         self._wishes.pop(actor, None)

@@ -70,7 +70,7 @@ def chores() -> Iterator[Violation]:
 
 def scripts() -> Iterator[Violation]:
     nodes = [one.node for one in record.cluster.running]
-    serving = [node for node in nodes if node._instance._has_declared_serving]
+    serving = [node for node in nodes if node._instance.has_declared_serving]
     served = {name for node in serving for name in node._membership.me.hosts}
     for node in nodes:
         for cell in () if node in serving else node._host.cells():

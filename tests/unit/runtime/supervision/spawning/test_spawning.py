@@ -183,6 +183,7 @@ async def test_arguments_are_isolated(place: Place) -> None:
 
 
 async def test_a_name_finds_the_living_actor(place: Place) -> None:
+    place.node._instance.declare_serving()  # Only a service may spawn a name again with other arguments.
     first = await place.node.spawn(props(Worker, "first"), name="w")
     second = await place.node.spawn(props(Worker, "second"), name="w")
     assert first == second
@@ -195,6 +196,7 @@ async def test_a_name_finds_the_living_actor(place: Place) -> None:
 
 
 async def test_spawning_one_name_at_once_makes_one_actor(place: Place) -> None:
+    place.node._instance.declare_serving()
     refs = await asyncio.gather(*(place.node.spawn(props(Worker, str(n)), name="w") for n in range(10)))
     assert len(set(refs)) == 1
     assert len([entry for entry in gates.seen if str(entry).startswith("start")]) <= 1
