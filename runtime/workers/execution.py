@@ -157,9 +157,11 @@ class Dedication(NamedTuple):
     Attributes:
         make_handler: Is called in the worker with its packer and a function that sends a tuple to the node. It returns
             the function that takes each request, and returns the reply.
+        job_kind: The first item of the requests that run a job.
     """
 
     make_handler: Callable[[Packer, Callable[[Any], None]], Callable[[Any], Any]]
+    job_kind: str
 
 
 class DedicatedWorker(Protocol):

@@ -72,6 +72,10 @@ class ProcessWorker:
         self._child.on_connection = self.calls.accept
         self._positions = memoryview(self._child.memory)[:POSITIONS_BYTES].cast("q")
         self._pipes = Pipes(self._child.pipes, output, partial(getattr, self.calls, "context"))
+        self._child.on_new_pipes = self._renew_pipes
+
+    def _renew_pipes(self, descriptors: list[int]) -> None:
+        self._pipes = self._pipes.replaced_by(descriptors)
 
     async def connect(self, setup: Setup) -> None:
         """Wait until the process is ready, or raise `OSError`."""

@@ -206,8 +206,13 @@ class WorkerMain:
         handle = dedication.make_handler(self._packer, self._send)
         try:
             while True:
-                reply = handle(self._receive())
+                request = self._receive()
+                is_job = request[0] == dedication.job_kind
+                reply = handle(request)
+                del request  # Its arguments may be large.
                 flush_streams()
+                if is_job:  # What its subprocesses print from now on must not be shown as the next job's.
+                    self._parent.renew_pipes()
                 self._send(reply)
         finally:
             self._parent.kill_detached()

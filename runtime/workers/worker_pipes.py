@@ -102,6 +102,17 @@ class Pipes:
         if self._has_printed:
             self._finish_lines()
 
+    def replaced_by(self, descriptors: Sequence[int]) -> Pipes:
+        """Return the worker's new pipes. What a job's subprocesses still write to these belongs to no job."""
+        new = Pipes(descriptors, self._output, self._context)
+        new.deliver = self.deliver
+        new.is_redirected = self.is_redirected
+        new.is_bounded = self.is_bounded
+        new.actor = self.actor
+        self.outlast_worker()
+        new._keepers_by_ticket = self._keepers_by_ticket
+        return new
+
     def outlast_worker(self) -> None:
         """Deliver the rest of a worker that has ended. What its subprocesses still print goes to the node's streams."""
         self.drain()

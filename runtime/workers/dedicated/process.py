@@ -26,7 +26,18 @@ from ..packing.functions import is_script
 from ..packing.packer import Packer
 from ..payloads import Payload, handles_in
 from ..pool import EXIT_SECONDS, WorkerPool
-from .requests import PROGRESS, RAISED, RETURNED, UNNUMBERED, OwnMethod, PackedCall, Reply, RequestHandler, load
+from .requests import (
+    PROGRESS,
+    RAISED,
+    RETURNED,
+    RUN_JOB,
+    UNNUMBERED,
+    OwnMethod,
+    PackedCall,
+    Reply,
+    RequestHandler,
+    load,
+)
 
 if TYPE_CHECKING:
     from ...activation.host import Host
@@ -79,7 +90,12 @@ class Launcher:
         scope = Scope(node, program, "", is_redirected, is_remote=False, deliver=partial(show, None), actor=actor)
         try:
             worker = await self.pool.dedicate(
-                Dedication(RequestHandler), scope, env=env, limits_threads=limits_threads, starter=starter, hold=hold
+                Dedication(RequestHandler, RUN_JOB),
+                scope,
+                env=env,
+                limits_threads=limits_threads,
+                starter=starter,
+                hold=hold,
             )
         except OSError as error:
             message = f"node {node} could not start a process for {what}: {error}"

@@ -112,6 +112,25 @@ def detach(signal: str) -> None:
     os._exit(0)
 
 
+@job(name="logs.leave_behind", tries=1)
+def leave_behind(folder: str, how: str) -> None:
+    script = f"until [ -e {folder}/go ]; do sleep 0.02; done; echo left behind; touch {folder}/done"
+    if how == "orphan":
+        subprocess.run(["sh", "-c", f"({script}) &"], check=True)
+    else:
+        os.posix_spawnp("sh", ["sh", "-c", script], os.environ)
+    print("first")
+
+
+@job(name="logs.come_next", tries=1)
+def come_next(folder: str) -> None:
+    subprocess.run(
+        ["sh", "-c", f"touch {folder}/go; until [ -e {folder}/done ]; do sleep 0.02; done; echo own"], check=True
+    )
+    print("next")
+    log.warning("a record")
+
+
 def compute() -> None:
     print("of a task")
     log.warning("a task's record")
@@ -229,6 +248,17 @@ async def test_a_subprocess_may_print_after_its_worker_has_ended(lab: Place, tmp
     while not found:
         found = [line for line in await lines(lab) if line["text"] == "still here"]
     assert found[0]["run"] is None
+
+
+@pytest.mark.parametrize("how", ["child", "orphan"])
+async def test_a_subprocess_that_outlasts_its_job_adds_no_line_to_the_next(
+    lab: Place, tmp_path: Path, how: str
+) -> None:
+    first = await run_job(lab, leave_behind, str(tmp_path), how)
+    following = await run_job(lab, come_next, str(tmp_path))
+    assert [line["text"] for line in await lines(lab, "--run", first)] == ["first"]
+    assert [line["text"] for line in await lines(lab, "--run", following)] == ["own", "next", "a record"]
+    assert [line["run"] for line in await lines(lab) if line["text"] == "left behind"] == [None]
 
 
 async def test_tasks_and_isolated_objects_are_shown_once_on_their_own_host(lab: Place) -> None:
