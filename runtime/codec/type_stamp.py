@@ -7,6 +7,8 @@ first hash, but with another second one. A union that has only been widened does
 A value is refused only if it does not fit a declaration that has changed. So a program whose annotations have never
 been exact keeps working, whatever else it changes. A value without a stamp is not compared at all.
 
+A stamp also shows which fields its writer has declared, and so which it has only carried; see `unknown_fields`.
+
 The hashed texts are stored, in effect. Rewording one would make every declaration look new or changed.
 """
 
@@ -17,16 +19,20 @@ import functools
 import hashlib
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
+from itertools import product
 from typing import Any, Literal, get_args, get_origin
 
 from ringcast.errors import CodecError
 
 from ...actors.naming import given_names
 from .extensions import Code
+from .field_history import FieldHistory, Version, name_in_history
 from .hints import classes_in
 from .outdated import short_name
+from .record_kind import RecordKind
 from .records import kind_of
 from .type_comparison import FieldOfClass, TypeComparison, alternatives_of, field_annotations, is_typed_dict
+from .unknown_fields import Doubt
 
 _WHAT_BYTES = 3
 _HOW_BYTES = 2
@@ -87,6 +93,12 @@ class TypeStamp:
                 waiting += type.__subclasses__(cls)
         return frozenset(found)
 
+    @property
+    def versions(self) -> dict[str, Version]:
+        """The present version of each record class, for a `FieldHistory`."""
+        kinds = [kind for cls in self.record_classes if (kind := kind_of(cls)) is not None and kind.is_by_name]
+        return {name_in_history(kind.cls): _version_of(kind) for kind in kinds}
+
     @functools.cached_property
     def _declarations(self) -> list[tuple[str, list[str]]]:
         """What is declared, each with the sorted texts of its alternatives."""
@@ -117,6 +129,45 @@ class TypeStamp:
                     entries.add(_entry(what, [other for other in texts if other != text]))
         return frozenset(entries)
 
+    def require_no_renaming(
+        self, doubts: list[Doubt], stored: bytes | None, history: FieldHistory, *, can_migrate: bool = True
+    ) -> None:
+        """Raise `CodecError` if a field of a value, stored with the stamp `stored`, may have been renamed.
+
+        The doubts that are settled are removed. Those about the nested records of a value without a stamp remain: it
+        has always loaded, and only ``ringcast check`` reports them.
+        """
+        remaining: list[Doubt] = []
+        for doubt in doubts:
+            cls = type(doubt.record)
+            for unknown, missing in product(sorted(doubt.unknown), doubt.missing):
+                # The history comes first. The last writer may have been a node of an older release, during a rollout.
+                were_separate = history.were_separate(cls, unknown, missing)
+                if were_separate is None:
+                    were_separate = self._was_only_carried(cls, unknown, missing, stored or b"")
+                if not were_separate:
+                    remaining.append(doubt._replace(unknown=[unknown], missing=[missing]))
+                    break
+        doubts[:] = remaining
+        for doubt in remaining:
+            if doubt.is_whole or stored is not None:
+                raise doubt.error(can_migrate=can_migrate)
+
+    def _was_only_carried(self, cls: type, unknown: str, missing: str, stored: bytes) -> bool:
+        """Return whether a stamp proves that its writer had a class, but not the field `unknown`."""
+        declared = _declared_in(stored)
+        if _hash(self._type_of((cls, unknown)), _WHAT_BYTES) in declared:
+            return False
+        # A stamp omits an annotation that cannot be evaluated, and a renamed field is likely to have kept its own.
+        has_entry = _hash(self._type_of((cls, missing)), _WHAT_BYTES) in _declared_in(self.packed)
+        return has_entry and self._has_class(declared, cls)
+
+    def _has_class(self, declared: set[bytes], cls: type) -> bool:
+        """Return whether any field of a record class is among the declarations of a stamp."""
+        kind = kind_of(cls)
+        names = () if kind is None else kind.names
+        return any(_hash(self._type_of((cls, name)), _WHAT_BYTES) in declared for name in names)
+
     def require_fit(
         self, value: object, stored: bytes, name: str, *, remedy: str = _MIGRATE, part: tuple[str, Any] | None = None
     ) -> None:
@@ -130,7 +181,7 @@ class TypeStamp:
             part: The entry of `parts` that declares the value, if it is not the whole one.
         """
         stored_entries = _split(stored)
-        known = {entry[:_WHAT_BYTES] for entry in stored_entries}
+        known = _declared_in(stored)
         changed = {entry[:_WHAT_BYTES] for entry in self._entries - stored_entries} & known
         changed -= {entry[:_WHAT_BYTES] for entry in stored_entries & self._narrower_entries}
         if not changed:
@@ -183,6 +234,20 @@ def _hash(text: str, size: int) -> bytes:
 
 def _split(stamp: bytes) -> set[bytes]:
     return {stamp[start : start + _ENTRY_BYTES] for start in range(0, len(stamp), _ENTRY_BYTES)}
+
+
+def _declared_in(stamp: bytes) -> set[bytes]:
+    """Return the first hash of each entry."""
+    return {entry[:_WHAT_BYTES] for entry in _split(stamp)}
+
+
+def _version_of(kind: RecordKind) -> Version:
+    version = dict.fromkeys(kind.names, b"")
+    with contextlib.suppress(Exception):  # An annotation can run any code.
+        for name, annotation in field_annotations(kind.cls).items():
+            if name in version:
+                version[name] = _hash("|".join(_alternatives(annotation)), _HOW_BYTES)
+    return version
 
 
 def _has_fields(cls: type) -> bool:

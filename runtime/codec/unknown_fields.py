@@ -174,19 +174,23 @@ class Doubt(NamedTuple):
 
     Code that only adds fields causes one of the two: its records have more than older code knows, and older records
     have less than it knows. Both at once is what a renamed field looks like, whose value would become a default.
+    `TypeStamp.require_no_renaming` decides whether it was one.
     """
 
     record: object
     name: str
-    unknown: str
-    missing: str
+    unknown: Sequence[str]
+    missing: Sequence[str]
+    is_whole: bool = False
+    """Whether the record is the stored value itself, and not a part of it."""
 
     def error(self, *, can_migrate: bool = True) -> CodecError:
         """Return the refusal. Only some places have a `schema`."""
         remedy = "raise `schema` and convert it in `migrate`" if can_migrate else "give the class its old field back"
         return CodecError(
-            f"the stored {self.name} has a field {self.unknown!r} that the class lacks, and lacks its field "
-            f"{self.missing!r}, as if one were renamed. Run the code that wrote it, or {remedy}"
+            f"the stored {self.name} has a field {min(self.unknown)!r} that the class lacks, and lacks its field "
+            f"{self.missing[0]!r}, as if one were renamed. Run the code that wrote it, or {remedy}. If the fields are "
+            "unrelated, run one release that declares both"
         )
 
 

@@ -324,7 +324,7 @@ class RowFormat:
             )
 
         reminders = ReminderTable(map(Reminder.from_parts, stored_reminders)) if stored_reminders else NO_REMINDERS
-        state = self._form.state(content, schema, actor)
+        state = self._form.state(content, schema, actor, None, doubts)
         if needs_migration:
             self.pack(state, reminders)  # This raises if `migrate` has left an outdated record in the state.
         elif doubts or reminders or not payload.endswith(self._stamp_as_reminders):
@@ -332,12 +332,10 @@ class RowFormat:
         return state, reminders
 
     def _require_same_meaning(self, state: object, stamp: bytes | None, doubts: list[Doubt]) -> None:
-        if stamp is None:
-            return
         try:
             if doubts:
-                raise doubts[0].error()
-            if stamp != self._stamp.packed:
+                self._stamp.require_no_renaming(doubts, stamp, self._codec.field_history)
+            if stamp is not None and stamp != self._stamp.packed:
                 self._stamp.require_fit(state, stamp, "state")
         except CodecError as error:
             raise self._form.refusal(self.schema, str(error)) from error

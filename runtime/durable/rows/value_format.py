@@ -98,10 +98,11 @@ class ValueFormat:
     @functools.cached_property
     def _packed_stamp(self) -> bytes:
         if not isinstance(self.of, type):
-            return self._stamp.packed
-        packed = _packed_stamps.get(self.of)
-        if packed is None:
+            packed = self._stamp.packed
+        elif (packed := _packed_stamps.get(self.of)) is None:
             packed = _packed_stamps[self.of] = self._stamp.packed
+        if packed:  # The type of a shared object is not known before its first use.
+            self._holder.store.codec.field_history.note((str(self.of), packed), self.of)
         return packed
 
     def pack(self, value: object, key: object = None) -> bytes:
@@ -156,8 +157,8 @@ class ValueFormat:
             return key, value
         stamp = stamp_in(packed)
         try:
-            if doubts and stamp is not None:
-                raise doubts[0].error()
+            if doubts:
+                self._stamp.require_no_renaming(doubts, stamp, self._holder.store.codec.field_history)
             if stamp and not self._needs_migration(packed):
                 self._stamp.require_fit(value, stamp, "value")
         except CodecError as error:
@@ -190,7 +191,7 @@ class ValueFormat:
 
             if not needs_migration and not form.is_by_fields:
                 schema = self.schema  # A class was added to the union, and the schema only keeps older code away.
-            value = form.state(content, schema, self, class_name)
+            value = form.state(content, schema, self, class_name, doubts)
             if not isinstance(value, self.classes):
                 raise CodecError(
                     f"a stored value is {value!r:.100}, not of {self.of}; raise schema= and give migrate= to convert it"
