@@ -14,7 +14,8 @@ from ringcast.errors import CodecError
 
 from ...actors.naming import find_class
 from .extensions import Code
-from .record_kind import restore_attributes
+from .recasting import BY_NAME, recast
+from .record_kind import RecordKind, restore_attributes
 from .records import kind_of
 
 
@@ -102,10 +103,16 @@ def renamed(classes: Iterable[type], code: int, parts: Any, error: CodecError) -
     fitting: list[object] = []
     for cls in classes if find_class(name) is None else ():
         with contextlib.suppress(Exception):
-            if (kind := kind_of(cls)) and kind.code == code and not kind.unknown_in(content):
-                fitting.append(kind.restore(kind.corrected(content, extras[0] if extras else {})))
+            if (kind := kind_of(cls)) and (kind.code == code or _has_changed_library(kind, code, name)):
+                own = content if kind.code == code else recast(content, kind)
+                if not kind.unknown_in(own):
+                    fitting.append(kind.restore(kind.corrected(own, extras[0] if extras else {})))
     if len(fitting) != 1 or short_name(type(fitting[0]).__name__) != short_name(name):
         raise error
     if extras and "attributes" in extras[0]:
         restore_attributes(fitting[0], extras[0]["attributes"])
     return fitting[0]
+
+
+def _has_changed_library(kind: RecordKind, code: int, name: str) -> bool:
+    return {kind.code, code} <= BY_NAME and kind.cls.__name__ == short_name(name)

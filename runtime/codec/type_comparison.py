@@ -15,7 +15,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path, PurePath
 from types import NoneType
-from typing import Annotated, Any, Literal, NamedTuple, Union, get_args, get_origin
+from typing import Annotated, Any, Literal, NamedTuple, Union, cast, get_args, get_origin
 from uuid import UUID
 
 from ...actors.actor import Actor
@@ -81,8 +81,6 @@ class TypeComparison:
 
     def _inner_differences(self, value: Any, annotation: Any, path: str, by: Declarations) -> Iterator[TypeDifference]:
         cls: type = value.__class__
-        origin = get_origin(annotation)
-        arguments = get_args(annotation)
         if kind_of(cls) is not None:
             for name, declared in self._annotations_of(cls).items():
                 if hasattr(value, name):
@@ -92,19 +90,9 @@ class TypeComparison:
             for name, declared in self._annotations_of(annotation).items():
                 if name in value:
                     yield from self._differences(value[name], declared, f"{path}[{name!r}]", (*by, (annotation, name)))
-        elif issubclass(cls, dict):
-            key_type, item_type = arguments if origin in _MAPPINGS and arguments else (Any, Any)
-            for key, item in value.items():
-                yield from self._differences(key, key_type, f"{path}.keys()[*]", by)
-                yield from self._differences(item, item_type, f"{path}[*]", by)
-        elif origin is tuple and arguments and arguments[-1] is not Ellipsis:
-            # `tuple[int]` is often written for a tuple of any length, so the length is not compared.
-            for index, (item, declared) in enumerate(zip(value, arguments, strict=False)):
-                yield from self._differences(item, declared, f"{path}[{index}]", by)
-        elif cls in _COLLECTIONS:
-            item_type = arguments[0] if origin in _COLLECTIONS and arguments else Any
-            for item in value:
-                yield from self._differences(item, item_type, f"{path}[*]", by)
+        else:
+            for item, declared, step in item_annotations(value, annotation):
+                yield from self._differences(item, declared, path + step, by)
 
     def _annotations_of(self, cls: type) -> dict[str, Any]:
         if cls not in self._annotations:
@@ -126,6 +114,25 @@ def alternatives_of(annotation: Any) -> Iterator[Any]:
         yield from alternatives_of(annotation.__value__)
     else:
         yield NoneType if annotation is None else annotation
+
+
+def item_annotations(value: Any, annotation: Any) -> Iterator[tuple[Any, Any, str]]:
+    """Yield each item of a container with its annotation and its step in a path. A dict has its keys as items too."""
+    origin = get_origin(annotation)
+    arguments = get_args(annotation)
+    if isinstance(value, dict):
+        key_type, item_type = (*arguments, Any, Any)[:2] if origin in _MAPPINGS else (Any, Any)
+        for key, item in cast("dict[Any, Any]", value).items():
+            yield key, key_type, ".keys()[*]"
+            yield item, item_type, "[*]"
+    elif origin is tuple and arguments and arguments[-1] is not Ellipsis:
+        # `tuple[int]` is often written for a tuple of any length, so the length is not compared.
+        for index, item in enumerate(value):
+            yield item, arguments[index] if index < len(arguments) else Any, f"[{index}]"
+    elif value.__class__ in _COLLECTIONS:
+        item_type = arguments[0] if origin in _COLLECTIONS and arguments else Any
+        for item in value:
+            yield item, item_type, "[*]"
 
 
 def _may_be(value: object, annotation: Any) -> bool:

@@ -155,18 +155,12 @@ class TypeStamp:
 
     def _was_only_carried(self, cls: type, unknown: str, missing: str, stored: bytes) -> bool:
         """Return whether a stamp proves that its writer had a class, but not the field `unknown`."""
-        declared = _declared_in(stored)
-        if _hash(self._type_of((cls, unknown)), _WHAT_BYTES) in declared:
+        kind = kind_of(cls)
+        label = self._label(cls)
+        if kind is None or not has_fields_of(stored, label, kind.names):
             return False
         # A stamp omits an annotation that cannot be evaluated, and a renamed field is likely to have kept its own.
-        has_entry = _hash(self._type_of((cls, missing)), _WHAT_BYTES) in _declared_in(self.packed)
-        return has_entry and self._has_class(declared, cls)
-
-    def _has_class(self, declared: set[bytes], cls: type) -> bool:
-        """Return whether any field of a record class is among the declarations of a stamp."""
-        kind = kind_of(cls)
-        names = () if kind is None else kind.names
-        return any(_hash(self._type_of((cls, name)), _WHAT_BYTES) in declared for name in names)
+        return not has_fields_of(stored, label, [unknown]) and has_fields_of(self.packed, label, [missing])
 
     def require_fit(
         self, value: object, stored: bytes, name: str, *, remedy: str = _MIGRATE, part: tuple[str, Any] | None = None
@@ -210,14 +204,20 @@ class TypeStamp:
 
     def _label(self, cls: type) -> str:
         """Return the name of a class. The declared class itself has none, because it may be renamed freely."""
-        name = _name_of(cls)
-        is_declared = isinstance(self._annotation, type) and name == _name_of(self._annotation)
+        name = name_in_stamps(cls)
+        is_declared = isinstance(self._annotation, type) and name == name_in_stamps(self._annotation)
         return "" if is_declared and not _tuple_fields(cls) else name
 
 
 def had_collection(stored: bytes, name: str) -> bool:
     """Return whether the code that has stored a stamp declared a collection."""
     return _entry(_collection(name), []) in _split(stored)
+
+
+def has_fields_of(stored: bytes, label: str, names: Iterable[str]) -> bool:
+    """Return whether the code that has stored a stamp declared any of these fields, in the class with this label."""
+    declared = _declared_in(stored)
+    return any(_hash(f"{label}.{name}", _WHAT_BYTES) in declared for name in names)
 
 
 def _entry(what: str, alternatives: list[str]) -> bytes:
@@ -261,7 +261,8 @@ def _tuple_fields(cls: type) -> list[str]:
     return list(kind.names) if kind is not None and kind.code is Code.NAMEDTUPLE else []
 
 
-def _name_of(cls: type) -> str:
+def name_in_stamps(cls: type) -> str:
+    """Return the name of a class without its module, so that a move changes no stamp."""
     return short_name(given_names.get(cls, cls.__name__))
 
 
@@ -282,7 +283,7 @@ def _alternatives(annotation: Any, outer: tuple[Any, ...] = ()) -> list[str]:
                 texts.update(map(repr, get_args(alternative)))
             else:
                 arguments = ",".join("|".join(_alternatives(one, outer)) for one in get_args(alternative))
-                texts.add(f"{_name_of(origin) if isinstance(origin, type) else ''}[{arguments}]")
+                texts.add(f"{name_in_stamps(origin) if isinstance(origin, type) else ''}[{arguments}]")
     return sorted(texts)
 
 

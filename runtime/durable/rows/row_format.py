@@ -312,7 +312,7 @@ class RowFormat:
         needs_migration = schema < self.schema
         doubts = [] if doubts is None else doubts
         version, content, stored_reminders = self._form.unpack(
-            self._codec, payload, for_migration=needs_migration, spares_last=True, doubts=doubts
+            self._codec, payload, for_migration=needs_migration, spares_last=True, doubts=doubts, stamp_of=stamp_of
         )
         if needs_migration and stored_reminders:
             # `migrate` does not see reminders, so decode their arguments again, without stand-ins for outdated records.
