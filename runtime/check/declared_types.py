@@ -31,13 +31,13 @@ def argument_problems(
     handler: Callable[..., Any], args: Sequence[Any], kwargs: dict[str, Any], call: str, stamp: bytes = b""
 ) -> list[CheckProblem]:
     """Return the problems of a stored call's arguments. `call` describes it, as in "a run of place"."""
-    if problems := _problems(_argument_differences(handler, args, kwargs), f"in {call}, the argument ", _ACCEPT_BOTH):
-        return problems
-    try:  # Only the call's stamp shows that a named tuple was reordered.
-        CallStamp.of(handler).require_fit(stamp, args, kwargs)
-    except CodecError as error:
-        return [CheckProblem(ProblemKind.TYPE, f"in {call}, {error}")]
-    return []
+    refusals: list[CheckProblem] = []
+    try:
+        args, kwargs = CallStamp.of(handler).fitted(stamp, args, kwargs)
+    except CodecError as error:  # Only the call's stamp shows that a named tuple was reordered.
+        refusals.append(CheckProblem(ProblemKind.TYPE, f"in {call}, {error}"))
+    differences = _argument_differences(handler, args, kwargs)
+    return _problems(differences, f"in {call}, the argument ", _ACCEPT_BOTH) or refusals
 
 
 def result_problems(function: Callable[..., Any], decode: Callable[[], object], step: str) -> list[CheckProblem]:

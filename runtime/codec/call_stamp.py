@@ -36,6 +36,9 @@ _OTHER_NAMES = "**"
 
 _REMEDY = "Restore the declaration until the stored calls are gone. An annotation may also name both types"
 
+type _Arguments = tuple[Any, dict[str, Any]]
+"""The positional arguments of a call, and those by name."""
+
 
 class CallStamp:
     """The declared types of one handler's parameters.
@@ -73,23 +76,32 @@ class CallStamp:
             return self._extension
         return {HiddenName.of(next(iter(kwargs))): self._extension, **kwargs}
 
-    def require_fit_of_call(self, call: bytes, args: Sequence[Any], kwargs: dict[str, Any]) -> None:
-        """Like `require_fit`, for the arguments that were decoded from `call`."""
-        if self.packed not in call:  # This spares parsing the call, unless the types have changed.
-            self.require_fit(stamp_in_call(call), args, kwargs)
+    def fitted_call(self, call: bytes, args: Sequence[Any], kwargs: dict[str, Any]) -> _Arguments:
+        """Like `fitted`, for the arguments that were decoded from `call`."""
+        if self.packed in call:  # This spares parsing the call, unless the types have changed.
+            return args, kwargs
+        return self.fitted(stamp_in_call(call), args, kwargs, call)
 
-    def require_fit(self, stored: bytes, args: Sequence[Any], kwargs: dict[str, Any]) -> None:
-        """Raise `CodecError` if an argument, stored with the stamp `stored`, does not fit a type that has changed."""
+    def fitted(self, stored: bytes, args: Sequence[Any], kwargs: dict[str, Any], call: bytes = b"") -> _Arguments:
+        """Return arguments that were stored with the stamp `stored`, converted to the types that have changed since.
+
+        Raises:
+            CodecError: If one does not fit such a type, and cannot be converted.
+        """
         if not stored or stored == self.packed:
-            return
-        given = [(str(position), _OTHER_POSITIONS, value) for position, value in enumerate(args)]
-        given += [(name, _OTHER_NAMES, value) for name, value in without_job_options(kwargs).items()]
-        for own_way, other_way, value in given:
+            return args, kwargs
+
+        def fitted(value: object, own_way: str, other_way: str) -> object:
             way = own_way if own_way in self._parameters else other_way
             parameter = self._parameters.get(way)
-            if parameter is not None and value is not parameter.default:  # as in `note: str = None`
-                part = _argument(way), self._hints.get(parameter.name, Any)
-                self._stamp.require_fit(value, stored, parameter.name, remedy=_REMEDY, part=part)
+            if parameter is None or value is parameter.default:  # as in `note: str = None`
+                return value
+            part = _argument(way), self._hints.get(parameter.name, Any)
+            return self._stamp.fitted(value, stored, parameter.name, packed=call, remedy=_REMEDY, part=part)
+
+        by_position = [fitted(value, str(position), _OTHER_POSITIONS) for position, value in enumerate(args)]
+        by_name = {name: fitted(value, name, _OTHER_NAMES) for name, value in without_job_options(kwargs).items()}
+        return tuple(by_position), {**kwargs, **by_name}
 
 
 def _argument(way: str) -> str:

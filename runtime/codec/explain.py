@@ -16,7 +16,7 @@ from typing import Any, cast
 from ringcast.errors import CodecError
 
 from .local_objects import local_reason
-from .record_kind import slot_names, slot_values
+from .record_kind import derives, slot_names, slot_values
 
 TOO_DEEP = "the value is nested too deeply, or contains itself"
 ACTOR_REFUSED = "an actor cannot be serialized, but its ref can: pass `self.context.me` instead of `self`"
@@ -38,7 +38,16 @@ def how_to_convert(cls: type) -> str:
 
 def without_data(error: Exception) -> str:
     """Describe a failure to decode. Its `repr` can hold all the data: private, and maybe too deep to print."""
-    return f"{type(error).__name__}: {error!s:.1000}".removesuffix(": ")
+    text = str(error)
+    if is_validation_error(error):
+        problems = cast("Any", error).errors()
+        text = "; ".join(f"{'.'.join(map(str, one['loc']))}: {one['msg']}".removeprefix(": ") for one in problems)
+    return f"{type(error).__name__}: {text:.1000}".removesuffix(": ")
+
+
+def is_validation_error(error: Exception) -> bool:
+    """Return whether an error is pydantic's, whose text has the invalid values."""
+    return derives(type(error), "pydantic_core", "ValidationError")
 
 
 def explain(

@@ -74,6 +74,11 @@ class FieldHistory:
         lasting = since[0].keys() & set(kind.names)
         return any((unknown in version) == (missing in version) and lasting <= version.keys() for version in since)
 
+    def has_returned_unchanged(self, cls: type, name: str, how: bytes) -> bool:
+        """Return whether a class has had a field, has lost it, and has never had it with another annotation."""
+        annotations = [version.get(name) for version in self.versions.get(name_in_history(cls), [])]
+        return how in annotations and None in annotations[annotations.index(how) :] and set(annotations) == {how, None}
+
 
 def name_in_history(cls: type) -> str:
     """Return the name under which the versions of a class are kept."""

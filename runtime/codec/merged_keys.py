@@ -32,7 +32,7 @@ def _refuse_repeated(keys: Iterable[object]) -> None:
     for key in keys:
         if key in seen:
             raise CodecError(
-                f"two stored keys are both {key!r:.100} here, because they differ only in a field that the class "
-                f"lacks. Run the code that wrote them, or raise `schema` and convert them in `migrate`"
+                f"two stored keys of the type {type(key).__name__} are equal here, because they differ only in a field "
+                "that the class lacks. Run the code that wrote them, or raise `schema` and convert them in `migrate`"
             )
         seen.add(key)

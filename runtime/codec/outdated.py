@@ -26,7 +26,7 @@ class Outdated:
 
     def refuse(self) -> NoReturn:
         """Raise the `CodecError` for an attempt to pack this stand-in."""
-        raise CodecError(f"`migrate` has not converted {self!r:.100}: {self.reason}")
+        raise CodecError(f"`migrate` has not converted a stored record: {self.reason}")
 
 
 class StoredFields(Outdated, dict[str, Any]):

@@ -1,15 +1,15 @@
 """Compares values with the types that the code declares for them.
 
-Only a clear difference is reported. An annotation is judged if it names a common standard class, an enum, a record or a
-registered class. Any other may not mean `isinstance`: an actor's class stands for its ref, and pydantic's ``EmailStr``
-for a string. Descriptions name types and fields, and never a stored value.
+Only a clear difference is reported. An annotation is judged if it names a class whose instances can be stored. Any
+other may not mean `isinstance`: an actor's class stands for its ref, and pydantic's ``EmailStr`` for a string.
+Descriptions name types and fields, and never a stored value.
 """
 
 from __future__ import annotations
 
 import contextlib
 import enum
-from collections import abc, deque
+from collections import Counter, OrderedDict, abc, defaultdict, deque
 from collections.abc import Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -19,8 +19,11 @@ from typing import Annotated, Any, Literal, NamedTuple, Union, cast, get_args, g
 from uuid import UUID
 
 from ...actors.actor import Actor
+from .adapters import adapter_of
+from .containers import CONTAINERS
+from .extensions import OF_TYPE
 from .hints import hints_of
-from .records import kind_of
+from .records import derives, kind_of
 from .registered import registered
 
 _SCALARS = frozenset({NoneType, bool, int, float, str, bytes, Decimal, UUID, date, datetime, time, timedelta})
@@ -33,7 +36,10 @@ _ACCEPTED: dict[type, tuple[type, ...]] = {
     bytes: (bytes, bytearray, memoryview),
     Path: (PurePath,),
 }
-"""The standard classes that are judged, each with the classes of the values that fit it."""
+"""The most common classes, each with the classes of the values that fit it."""
+
+_OTHER_COLLECTIONS: tuple[type, ...] = (abc.Iterable, abc.Collection, abc.MutableSet)
+_OTHER_MAPPINGS: tuple[type, ...] = (Counter, OrderedDict, defaultdict)
 
 FieldOfClass = tuple[type, str]
 """A record class or a `TypedDict`, and the name of one of its fields."""
@@ -52,7 +58,9 @@ class TypeDifference(NamedTuple):
 class TypeComparison:
     """Compares values with annotations. It caches those of the record classes that it meets, and keeps these alive."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, judges_all: bool = True) -> None:
+        """Without `judges_all`, judge only records, registered classes and the most common standard ones."""
+        self._judges_all = judges_all
         self._annotations: dict[type, dict[str, Any]] = {}
 
     def differences(self, value: object, annotation: object, name: str) -> list[TypeDifference]:
@@ -69,7 +77,7 @@ class TypeComparison:
         if cls is annotation and cls in _SCALARS:
             return
         alternatives = list(alternatives_of(annotation))
-        fitting = [one for one in alternatives if _may_be(value, one)]
+        fitting = [one for one in alternatives if self.may_be(value, one)]
         if not fitting:
             declared = " | ".join(map(_name_of, alternatives))
             is_literal = any(get_origin(one) is Literal and cls in map(type, get_args(one)) for one in alternatives)
@@ -82,21 +90,33 @@ class TypeComparison:
     def _inner_differences(self, value: Any, annotation: Any, path: str, by: Declarations) -> Iterator[TypeDifference]:
         cls: type = value.__class__
         if kind_of(cls) is not None:
-            for name, declared in self._annotations_of(cls).items():
+            for name, declared in self.annotations_of(cls).items():
                 if hasattr(value, name):
                     yield from self._differences(getattr(value, name), declared, f"{path}.{name}", ((cls, name),))
         elif is_typed_dict(annotation):
             # A dict has no class of its own, so the annotation that has made it a `TypedDict` applies as well.
-            for name, declared in self._annotations_of(annotation).items():
+            for name, declared in self.annotations_of(annotation).items():
                 if name in value:
                     yield from self._differences(value[name], declared, f"{path}[{name!r}]", (*by, (annotation, name)))
         else:
-            for item, declared, step in item_annotations(value, annotation):
+            is_judged = self._judges_all or get_origin(annotation) in _ACCEPTED
+            for item, declared, step in item_annotations(value, annotation if is_judged else Any):
                 yield from self._differences(item, declared, path + step, by)
 
-    def _annotations_of(self, cls: type) -> dict[str, Any]:
+    def may_be(self, value: object, annotation: Any) -> bool:
+        """Return whether a value may fit an annotation that is no union, regardless of its items and fields."""
+        return _may_be_common(value, annotation) and (not self._judges_all or _may_be_other(value, annotation))
+
+    def annotations_of(self, cls: type) -> dict[str, Any]:
+        """Return the annotations of a record class or a `TypedDict`."""
         if cls not in self._annotations:
-            self._annotations[cls] = field_annotations(cls)
+            annotations = field_annotations(cls)
+            # A Struct's default of None counts only here. In `field_annotations` it would change stored stamps.
+            names = reversed(getattr(cls, "__struct_fields__", ()))
+            for name, default in zip(names, reversed(getattr(cls, "__struct_defaults__", ())), strict=False):
+                if default is None and name in annotations:
+                    annotations[name] = annotations[name] | None
+            self._annotations[cls] = annotations
         return self._annotations[cls]
 
 
@@ -121,7 +141,7 @@ def item_annotations(value: Any, annotation: Any) -> Iterator[tuple[Any, Any, st
     origin = get_origin(annotation)
     arguments = get_args(annotation)
     if isinstance(value, dict):
-        key_type, item_type = (*arguments, Any, Any)[:2] if origin in _MAPPINGS else (Any, Any)
+        key_type, item_type = (*arguments, Any, Any)[:2] if origin in _MAPPINGS + _OTHER_MAPPINGS else (Any, Any)
         for key, item in cast("dict[Any, Any]", value).items():
             yield key, key_type, ".keys()[*]"
             yield item, item_type, "[*]"
@@ -130,13 +150,13 @@ def item_annotations(value: Any, annotation: Any) -> Iterator[tuple[Any, Any, st
         for index, item in enumerate(value):
             yield item, arguments[index] if index < len(arguments) else Any, f"[{index}]"
     elif value.__class__ in _COLLECTIONS:
-        item_type = arguments[0] if origin in _COLLECTIONS and arguments else Any
+        item_type = arguments[0] if origin in _COLLECTIONS + _OTHER_COLLECTIONS and arguments else Any
         for item in value:
             yield item, item_type, "[*]"
 
 
-def _may_be(value: object, annotation: Any) -> bool:
-    """Return whether a value may fit an annotation that is no union, regardless of its items and fields."""
+def _may_be_common(value: object, annotation: Any) -> bool:
+    """Judge a literal, a record, a registered class or one of `_ACCEPTED`. A value may be anything else."""
     if get_origin(annotation) is Literal:
         return value in get_args(annotation)
     cls: object = get_origin(annotation) or annotation
@@ -151,6 +171,33 @@ def _may_be(value: object, annotation: Any) -> bool:
     # Names are compared, because pydantic's `Page[int]` loads as `Page`, and a script's class may exist twice.
     name = cls.__name__.partition("[")[0]
     return any(base.__name__ == name for base in type(value).__mro__) or isinstance(value, cls)
+
+
+def _may_be_other(value: object, annotation: Any) -> bool:
+    """Judge what `_may_be_common` lets pass."""
+    if get_origin(annotation) is Literal:  # A string equals the member of a `StrEnum`.
+        return any(isinstance(value, type(one)) and value == one for one in get_args(annotation))
+    cls: object = get_origin(annotation) or annotation
+    if cls is date:
+        return not isinstance(value, datetime)  # It derives from `date`, but equals none.
+    if cls is complex:
+        return isinstance(value, complex | float | int)
+    if not isinstance(cls, type) or cls in _ACCEPTED or not _has_stored_instances(cls):
+        return True
+    return isinstance(value, cls)
+
+
+def _has_stored_instances(cls: type[Any]) -> bool:
+    """Return whether the instances of a class that is no record can be stored."""
+    if cls in OF_TYPE or cls in CONTAINERS or cls in (bytearray, PurePath, *_OTHER_COLLECTIONS):
+        return True
+    if derives(cls, "numpy", "ndarray") or issubclass(cls, BaseException):
+        return True
+    if adapter_of(cls) is None:
+        return False
+    # Some of pydantic's classes only describe how to validate another type. They have no constructor.
+    has_constructor = cast("object", cls.__init__) is not object.__init__ or issubclass(cls, str | int | bytes)
+    return has_constructor or not hasattr(cls, "__get_pydantic_core_schema__")
 
 
 def field_annotations(record: Any) -> dict[str, Any]:

@@ -4,10 +4,12 @@ A stamp is a set of entries, one for each declaration: a field's type, a named t
 entry is a hash of *what* is declared, followed by a hash of *how*. A declaration has changed if a stored stamp has its
 first hash, but with another second one. A union that has only been widened does not count as changed.
 
-A value is refused only if it does not fit a declaration that has changed. So a program whose annotations have never
-been exact keeps working, whatever else it changes. A value without a stamp is not compared at all.
+A value is converted (see `conversion`), or else refused, only if it does not fit a declaration that has changed. So a
+program whose annotations have never been exact keeps working, whatever else it changes. A value without a stamp is not
+compared at all.
 
-A stamp also shows which fields its writer has declared, and so which it has only carried; see `unknown_fields`.
+A stamp also shows which fields its writer has declared, and so which it has only carried; see `unknown_fields`. The
+type of a carried field is not in the stamp. It counts as changed, unless the `FieldHistory` knows better.
 
 The hashed texts are stored, in effect. Rewording one would make every declaration look new or changed.
 """
@@ -20,19 +22,31 @@ import hashlib
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
-from typing import Any, Literal, get_args, get_origin
+from typing import Any, Literal, NamedTuple, cast, get_args, get_origin
+
+import msgpack
 
 from ringcast.errors import CodecError
 
 from ...actors.naming import given_names
+from .conversion import TypeConversion
 from .extensions import Code
 from .field_history import FieldHistory, Version, name_in_history
 from .hints import classes_in
 from .outdated import short_name
 from .record_kind import RecordKind
 from .records import kind_of
-from .type_comparison import FieldOfClass, TypeComparison, alternatives_of, field_annotations, is_typed_dict
+from .type_comparison import (
+    Declarations,
+    FieldOfClass,
+    TypeComparison,
+    alternatives_of,
+    field_annotations,
+    is_typed_dict,
+)
 from .unknown_fields import Doubt
+
+_msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
 _WHAT_BYTES = 3
 _HOW_BYTES = 2
@@ -47,6 +61,27 @@ _WIDENED_MAX = 8
 _WHOLE = "the value"
 
 _MIGRATE = "Restore the declaration, or raise `schema` and convert the value in `migrate`"
+
+
+_COMPARED_MAX = 64
+"""The number of stored stamps whose differences from the present one are remembered."""
+
+
+class _UnstampedField(NamedTuple):
+    """A field for which a stored stamp has no entry. If the stored value has it nevertheless, its type is unknown.
+
+    Attributes:
+        field: Its class and name.
+        key: Its encoded name.
+        how: The hash of its present annotation.
+        class_name: The name of its class if the stamp lacks all of that. A value that has this name is not compared,
+            because the class has stood in a place where its writer allowed any.
+    """
+
+    field: FieldOfClass
+    key: bytes
+    how: bytes
+    class_name: bytes | None
 
 
 class TypeStamp:
@@ -74,6 +109,7 @@ class TypeStamp:
         self._collections = collections
         self._covers_whole = covers_whole
         self._comparison = TypeComparison()
+        self._compared: dict[bytes, tuple[set[bytes], list[_UnstampedField]]] = {}
 
     @functools.cached_property
     def packed(self) -> bytes:
@@ -162,24 +198,34 @@ class TypeStamp:
         # A stamp omits an annotation that cannot be evaluated, and a renamed field is likely to have kept its own.
         return not has_fields_of(stored, label, [unknown]) and has_fields_of(self.packed, label, [missing])
 
-    def require_fit(
-        self, value: object, stored: bytes, name: str, *, remedy: str = _MIGRATE, part: tuple[str, Any] | None = None
-    ) -> None:
-        """Raise `CodecError` if a value, stored with the stamp `stored`, means something else by today's declarations.
+    def fitted(
+        self,
+        value: Any,
+        stored: bytes,
+        name: str,
+        *,
+        packed: bytes = b"",
+        history: FieldHistory | None = None,
+        remedy: str = _MIGRATE,
+        part: tuple[str, Any] | None = None,
+    ) -> Any:
+        """Return a value that was stored with the stamp `stored`, converted to the types that have changed since.
 
         Args:
-            value: The decoded value.
+            value: The decoded value. It is not changed.
             stored: Its stamp.
             name: What the error calls the value.
+            packed: Its stored form, which tells a carried field from a new one.
+            history: That of its store.
             remedy: The error's advice.
             part: The entry of `parts` that declares the value, if it is not the whole one.
+
+        Raises:
+            CodecError: If it would mean something else by today's declarations, and cannot be converted.
         """
-        stored_entries = _split(stored)
-        known = _declared_in(stored)
-        changed = {entry[:_WHAT_BYTES] for entry in self._entries - stored_entries} & known
-        changed -= {entry[:_WHAT_BYTES] for entry in stored_entries & self._narrower_entries}
+        changed = self._changed_since(stored, packed, history)
         if not changed:
-            return
+            return value
         for cls in classes_held_by(value):
             for field in _tuple_fields(cls):
                 if _hash(self._position_of(cls, field), _WHAT_BYTES) in changed:
@@ -188,10 +234,57 @@ class TypeStamp:
                         f"and would get another field's value. {remedy}"
                     )
         whole, annotation = part or (_WHOLE, self._annotation)
-        for description, declared_by in self._comparison.differences(value, annotation, name):
+
+        def has_changed(declared_by: Declarations) -> bool:
             texts = (whole if field is None else self._type_of(field) for field in declared_by)
-            if any(_hash(text, _WHAT_BYTES) in changed for text in texts):
-                raise CodecError(f"{description}, and its type has changed since it was saved. {remedy}")
+            return any(_hash(text, _WHAT_BYTES) in changed for text in texts)
+
+        def misfit_in(value: object) -> str | None:
+            differences = self._comparison.differences(value, annotation, name)
+            return next((one.description for one in differences if has_changed(one.declared_by)), None)
+
+        if misfit_in(value) is None:
+            return value
+        with contextlib.suppress(Exception):  # Annotations and attributes can run any code.
+            value = TypeConversion(self._comparison, has_changed).converted(value, annotation)
+        if misfit := misfit_in(value):
+            raise CodecError(f"{misfit}, and its type has changed since it was saved. {remedy}")
+        return value
+
+    def _changed_since(self, stored: bytes, packed: bytes, history: FieldHistory | None) -> set[bytes]:
+        """Return the first hash of each declaration that may have been another when a value was stored."""
+        if (compared := self._compared.get(stored)) is None:
+            if len(self._compared) == _COMPARED_MAX:
+                self._compared.clear()
+            compared = self._compared[stored] = self._changed_entries(stored), list(self._unstamped_fields(stored))
+        changed, unstamped = compared
+        for field, key, how, class_name in unstamped:
+            is_stored = key in packed and (class_name is None or class_name not in packed)
+            if is_stored and not (history is not None and history.has_returned_unchanged(*field, how)):
+                changed = changed | {_hash(self._type_of(field), _WHAT_BYTES)}
+        return changed
+
+    def _changed_entries(self, stored: bytes) -> set[bytes]:
+        stored_entries = _split(stored)
+        changed = {entry[:_WHAT_BYTES] for entry in self._entries - stored_entries} & _declared_in(stored)
+        return changed - {entry[:_WHAT_BYTES] for entry in stored_entries & self._narrower_entries}
+
+    def _unstamped_fields(self, stored: bytes) -> Iterator[_UnstampedField]:
+        stored_entries = _split(stored)
+        declared = _declared_in(stored)
+        for cls in self.record_classes:
+            kind = kind_of(cls)
+            if kind is None or not kind.is_by_name:
+                continue
+            label = self._label(cls)
+            is_known = not label or has_fields_of(stored, label, kind.names)
+            class_name = None if is_known else name_in_history(cls).encode()
+            # A class gains a label when it becomes a member of a union, and loses it when it becomes the whole type.
+            other_label = "" if label else name_in_stamps(cls)
+            for name, how in _version_of(kind).items():
+                is_same = _hash(f"{other_label}.{name}", _WHAT_BYTES) + how in stored_entries
+                if not is_same and _hash(f"{label}.{name}", _WHAT_BYTES) not in declared:
+                    yield _UnstampedField((cls, name), _msgpack.packb(name), how, class_name)
 
     def _type_of(self, field: FieldOfClass) -> str:
         """Return the text that stands for the annotation of a field."""

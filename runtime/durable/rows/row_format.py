@@ -328,14 +328,18 @@ class RowFormat:
         if needs_migration:
             self.pack(state, reminders)  # This raises if `migrate` has left an outdated record in the state.
         elif doubts or reminders or not payload.endswith(self._stamp_as_reminders):
-            self._require_same_meaning(state, stamp_of(payload), doubts)
+            state = self._fitted(state, payload, doubts)
         return state, reminders
 
-    def _require_same_meaning(self, state: object, stamp: bytes | None, doubts: list[Doubt]) -> None:
+    def _fitted(self, state: Any, payload: bytes, doubts: list[Doubt]) -> Any:
+        """Return a state as today's declarations mean it, or raise `StoreError`."""
+        stamp = stamp_of(payload)
+        history = self._codec.field_history
         try:
             if doubts:
-                self._stamp.require_no_renaming(doubts, stamp, self._codec.field_history)
-            if stamp is not None and stamp != self._stamp.packed:
-                self._stamp.require_fit(state, stamp, "state")
+                self._stamp.require_no_renaming(doubts, stamp, history)
+            if not stamp or stamp == self._stamp.packed:
+                return state
+            return self._stamp.fitted(state, stamp, "state", packed=payload, history=history)
         except CodecError as error:
             raise self._form.refusal(self.schema, str(error)) from error

@@ -156,11 +156,12 @@ class ValueFormat:
         if not doubts and self._packed_stamp in packed:  # Nothing has changed. This spares parsing the value's bytes.
             return key, value
         stamp = stamp_in(packed)
+        history = self._holder.store.codec.field_history
         try:
             if doubts:
-                self._stamp.require_no_renaming(doubts, stamp, self._holder.store.codec.field_history)
+                self._stamp.require_no_renaming(doubts, stamp, history)
             if stamp and not self._needs_migration(packed):
-                self._stamp.require_fit(value, stamp, "value")
+                value = self._stamp.fitted(value, stamp, "value", packed=packed, history=history)
         except CodecError as error:
             raise StoreError(f"{self.what}: {error}", certainty=NOT_SENT) from error
         return key, value
@@ -194,7 +195,8 @@ class ValueFormat:
             value = form.state(content, schema, self, class_name, doubts)
             if not isinstance(value, self.classes):
                 raise CodecError(
-                    f"a stored value is {value!r:.100}, not of {self.of}; raise schema= and give migrate= to convert it"
+                    f"a stored value is of the type {type(value).__name__}, not of {self.of}; "
+                    "raise schema= and give migrate= to convert it"
                 )
             if needs_migration:
                 self._check_migrated(value, schema)

@@ -47,7 +47,7 @@ class NewJob(NamedTuple):
         try:  # These are the steps of the outbox's `BatchReceiver`, so both paths accept the same arguments.
             args, kwargs, _ = codec.unpack_stored(packed, spare=lambda parts: parts)
             args, kwargs = codec.decoded_for(handler.function, (args, kwargs))
-            CallStamp.of(handler.function).require_fit_of_call(packed, args, kwargs)
+            args, kwargs = CallStamp.of(handler.function).fitted_call(packed, args, kwargs)
         except Exception:
             return None
         keywords: dict[str, Any] = kwargs or {}

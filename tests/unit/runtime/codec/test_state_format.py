@@ -119,7 +119,8 @@ def test_migrate_that_returns_nonsense_is_named(one: Any, two: Any) -> None:
     content = StateForm(one, 1).content(one(total=5))
     for change in (five, with_an_odd_field, never):
         with pytest.raises(
-            StoreError, match=r"of schema 2: .*(migrate returned 5|odd|migrate raised ZeroDivisionError)"
+            StoreError,
+            match=r"of schema 2: .*(migrate returned a value of type int|odd|migrate raised ZeroDivisionError)",
         ):
             StateForm(two, 2).state(content, 1, Actor(change))
 

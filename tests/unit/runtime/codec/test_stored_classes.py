@@ -71,7 +71,7 @@ def test_fields_without_a_class_load_only_if_one_class_can_have_written_them() -
     for unclear in (packed, as_released({"cents": 5}, "Withdrawal"), as_released({"cents": 5, "dropped": 1})):
         with pytest.raises(StoreError, match="Deposit and Withdrawal"):
             values(Deposit | Withdrawal).unpack(unclear)
-    with pytest.raises(StoreError, match="'renamed': 5"):
+    with pytest.raises(StoreError, match="a stored value is of the type dict, not of"):
         values(Deposit | Stop).unpack(as_released({"renamed": 5}))
     settled = values(Deposit | Withdrawal, 2, lambda old, _: Deposit(**old))
     assert settled.unpack(packed)[1] == Deposit(5)

@@ -104,7 +104,7 @@ def test_keys_that_differ_only_in_an_unknown_field_are_not_merged(head: str, hol
     alike = stored(holder([new.Key(item="tea", size=1), new.Key(item="tea", size=2)]))
     distinct = stored(holder([new.Key(item="tea", size=1), new.Key(item="rum", size=1)]))
     old, codec = deploy(f"{head} item: str"), make_codec()
-    with pytest.raises(CodecError, match=r"two stored keys are both .*Key\(item='tea'\).* a field that"):
+    with pytest.raises(CodecError, match=r"two stored keys of the type \w+ are equal here.* a field that"):
         codec.unpack_stored(alike)
     assert codec.unpack_stored(distinct) == holder([old.Key(item="tea"), old.Key(item="rum")])
 
