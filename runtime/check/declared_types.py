@@ -5,16 +5,15 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-from collections import abc
 from collections.abc import Callable, Iterator, Sequence
-from types import NoneType
-from typing import Any, get_args, get_origin
+from typing import Any
 
 from ringcast.errors import CodecError
 
 from ...actors.signatures import signature
 from ..codec.call_stamp import CallStamp
 from ..codec.hints import hints_of
+from ..codec.result_stamp import result_annotation
 from ..codec.type_comparison import TypeComparison
 from .report import CheckProblem, ProblemKind
 
@@ -65,6 +64,7 @@ def _differences(value: object, annotation: object, name: str) -> Iterator[str]:
 # ---- functions ----
 
 _hints_of = functools.lru_cache(maxsize=1024)(hints_of)
+_result_annotation = functools.lru_cache(maxsize=1024)(result_annotation)
 _signature_of = functools.lru_cache(maxsize=1024)(signature)
 
 
@@ -89,8 +89,5 @@ def _result_differences(function: Any, decode: Callable[[], object]) -> Iterator
     function = inspect.unwrap(getattr(function, "__func__", function))
     if function.__module__.startswith("ringcast."):
         return  # The adapters for agent libraries read their older results themselves.
-    annotation = _hints_of(function).get("return", Any)
-    if get_origin(annotation) in (abc.Awaitable, abc.Coroutine):
-        annotation = get_args(annotation)[-1]
-    if annotation is not NoneType:  # Code that expects no result does not use the recorded one.
+    if (annotation := _result_annotation(function)) is not Any:
         yield from _differences(decode(), annotation, "result")

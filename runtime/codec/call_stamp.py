@@ -52,7 +52,7 @@ class CallStamp:
         self._parameters: dict[str, Parameter] = {}
         """By the ways in which each can be given: its position, its name, or `_OTHER_POSITIONS` or `_OTHER_NAMES`."""
         self._hints: dict[str, Any] = {}
-        if function is not None and not _is_built_in(function):
+        if function is not None and not is_built_in(function):
             self._parameters = dict(_parameters_of(function))
             self._hints = {name: hint for name, hint in hints_of(function).items() if name != "return"}
         hints = {way: self._hints[one.name] for way, one in self._parameters.items() if one.name in self._hints}
@@ -124,7 +124,8 @@ def _parameters_of(function: Callable[..., Any]) -> Iterator[tuple[str, Paramete
             yield _OTHER_NAMES, parameter
 
 
-def _is_built_in(function: Callable[..., Any]) -> bool:
+def is_built_in(function: Callable[..., Any]) -> bool:
+    """Return whether a handler is one of ringcast's own."""
     return str(getattr(inspect.unwrap(function), "__module__", "")).startswith("ringcast.")
 
 

@@ -7,6 +7,9 @@ the handler running again. A stored reply is a list:
 * ``[digest of the arguments, None, exception, status]`` for a workflow's run that has raised, or a background
   call whose result cannot be stored (`keyed_background`).
 
+The list has no part for the `ResultStamp` of a result, since a third part means a failure. So a stamped reply is a
+deque instead, whose maximum length is the stamp.
+
 If the call is a step of a workflow, the reply is also saved as a *receipt*: an item of the row that stays for as long
 as the workflow needs it (`step_receipts`). The handler of a step with ``once=True`` must not run again after it was cut
 off. The reply target of a keyed call has its idempotency key.
@@ -18,6 +21,9 @@ if the handler has only saved a part of its work, an error is stored in its plac
 
 from __future__ import annotations
 
+import contextlib
+from collections import deque
+from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -27,6 +33,7 @@ from ....actors.patience import AUTOMATIC_KEY
 from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import REPLY_TTL, IdempotentCall, is_step_ask, other_arguments
 from ...activation.messages.retried_arguments import is_retry
+from ...codec.result_stamp import ResultStamp
 from ...stores import Reply
 from ..rows.row_names import reply_key
 from . import recent_replies
@@ -55,8 +62,9 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
 
     def encode_reply(value: Any) -> Reply:
         """Return what the transaction stores of the handler's result. Raising here undoes the handler's changes."""
+        stamp = ResultStamp.of(envelope.message.function).digest if step is None else 0
         try:
-            reply = _new_reply(cell, key, [reply_to.arguments, value], REPLY_TTL)
+            reply = _new_reply(cell, key, [reply_to.arguments, value], REPLY_TTL, stamp)
         except CodecError as error:
             assert cell.transaction is not None
             why = f"its reply cannot be stored with its key: {error}"
@@ -178,12 +186,27 @@ def stored_result(
     Raises:
         CodecError: If the result cannot be encoded.
     """
-    return _new_reply(cell, reply_key(method, key), [arguments, *outcome], seconds)
+    stamp = result_stamp(cell, method) if len(outcome) == 1 else 0
+    return _new_reply(cell, reply_key(method, key), [arguments, *outcome], seconds, stamp)
 
 
-def _new_reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float) -> Reply:
+def result_stamp(cell: TransactionalCell, method: str) -> int:
+    """Return the digest to store with a result of the handler of this name."""
+    handler = cell.actor_class.actor.messages.get(method)
+    return ResultStamp.of(handler and handler.function).digest
+
+
+def stamp_in_reply(decoded: object) -> int:
+    """Return the digest of the `ResultStamp` with which a reply was stored, or 0 if it has none."""
+    return getattr(decoded, "maxlen", 0)
+
+
+def _new_reply(cell: TransactionalCell, key: str, parts: list[object], seconds: float, stamp: int = 0) -> Reply:
     """Encode a reply that expires after `seconds`. A recent jump of the wall clock backwards does not shorten that."""
     expires = cell.host.wall_clock.latest() + seconds
+    if stamp:
+        with contextlib.suppress(CodecError):  # The deque may be one level too many. Any other error is raised below.
+            return Reply(key, cell.store.codec.pack(deque(parts, stamp)), expires)
     return Reply(key, cell.store.codec.pack(parts), expires)
 
 
@@ -197,19 +220,24 @@ async def stored_reply(
     Raises:
         WrongArguments: If the key was first used with other arguments.
         StepInterrupted: If the call is a step with ``once=True`` that was cut off.
+        CodecError: If the result does not fit a type that has changed.
     """
-    outcome = await _stored_outcome(cell, reply_to, envelope)
-    if outcome is None:
+    stored = await _decoded_reply(cell, reply_to, envelope)
+    if stored is None:
         return None
-    value, *failure = outcome
+    _, value, *failure = stored
     if failure and raises:
         # The mark says that this is the call's outcome, so that the caller does not ask again.
         raise mark_final(rebuild_error(failure[0], cell.store.codec))
+    # A step gets its result as it is, just as it would from its run's history.
+    if raises and not is_step_ask(envelope):
+        stamp = ResultStamp.of(envelope.message.function)
+        value = stamp.fitted(value, stamp_in_reply(stored), f"{cell.name}.{envelope.message.name}")
     return (value,)
 
 
-async def _stored_outcome(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> list[Any] | None:
-    """Return the parts of a call's stored reply that follow the digest of its arguments, or None if it has none."""
+async def _decoded_reply(cell: TransactionalCell, reply_to: IdempotentCall, envelope: Envelope) -> Sequence[Any] | None:
+    """Return the parts of a call's stored reply, or None if it has none."""
     receipt = None
     if StepAsk.of(envelope) is not None:
         # A receipt outlives the ordinary reply, and is found even if the handler was renamed.
@@ -218,10 +246,9 @@ async def _stored_outcome(cell: TransactionalCell, reply_to: IdempotentCall, env
     for name in cell.actor_class.actor.names_of(envelope.message.name):
         found = receipt or await _read_reply(cell, reply_key(name, reply_to.key))
         if found is not None:
-            stored: list[Any] = cell.store.codec.unpack_stored(found, value_at=1)
-            arguments, *outcome = stored
-            if repeats_call(cell, name, arguments, reply_to, envelope):
-                return outcome
+            stored: Sequence[Any] = cell.store.codec.unpack_stored(found, value_at=1)
+            if repeats_call(cell, name, stored[0], reply_to, envelope):
+                return stored
     return None
 
 

@@ -127,7 +127,14 @@ class QueuedRow:
         return RowChange(self._payload(), ((self._extras_key, self._with_ticket(_ENQUEUED_EXTRAS)),))
 
     def archiving(
-        self, result: bytes, attempt: tuple[float, float], ended: float, seconds: float, *, is_whole: bool
+        self,
+        result: bytes,
+        attempt: tuple[float, float],
+        ended: float,
+        seconds: float,
+        *,
+        is_whole: bool,
+        stamp: int = 0,
     ) -> RowChange:
         """Return the write that ends the job after one attempt.
 
@@ -137,13 +144,14 @@ class QueuedRow:
             ended: The Unix time of the job's end.
             seconds: For how long the job is kept.
             is_whole: Whether its arguments are kept too.
+            stamp: The digest of the function's `ResultStamp`.
         """
         id = self.id
         expires = math.ceil(ended + seconds)
         times = tuple(int(moment * 1000) for moment in attempt)
         outcome = result if is_whole else None
         step = StepRecord(JOB_STEP, STEP, StepStatus.DONE, tries=1, outcome=outcome, order=1, times=times)
-        summary = encode([encode_header(self.header), _ARCHIVED_METADATA, "done", ended, expires, is_whole])
+        summary = encode([encode_header(self.header), _ARCHIVED_METADATA, "done", ended, expires, is_whole, stamp])
         items: list[tuple[str, bytes | None]] = [
             (archive_item(id), summary),
             (archive_item(id, OUTCOME), encode(result)),

@@ -19,7 +19,7 @@ from ...activation.messages.idempotency import REPLY_TTL
 from ...codec.digests import forms_of
 from ...durable.collections.stored_collections import position_of
 from ...durable.rows.row_items import AT_ONCE
-from ...durable.turn.keyed_calls import stored_result
+from ...durable.turn.keyed_calls import result_stamp, stored_result
 from ...durable.workflows.handles.admission import RunAdmission
 from ...durable.workflows.history.keys import digest
 from ...durable.workflows.history.records import RunHeader
@@ -169,7 +169,8 @@ class ShortJobStorage:
                 seconds = min(keep or math.inf, REPLY_TTL)
                 replies = (stored_result(self._cell, HANDLER, header.key, header.arguments, result, seconds=seconds),)
             now = self._cell.host.wall_clock.latest()
-            change = row.archiving(encoded, times, now, keep or REPLY_TTL, is_whole=bool(keep))
+            stamp = result_stamp(self._cell, HANDLER)
+            change = row.archiving(encoded, times, now, keep or REPLY_TTL, is_whole=bool(keep), stamp=stamp)
             await self._write(change, replies=replies)
             return SavedResult(result)
         return None

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ringcast.errors import NOT_SENT, RunCancelled, UnknownRun
+from ringcast.errors import NOT_SENT, CodecError, RunCancelled, UnknownRun
 from ringcast.security.identity import HTTP_SIGNER
 
 from .....actors.job_target import is_job_class
@@ -27,7 +27,9 @@ from .....actors.run_handle import DELIVERY_IS_SLOWED, ID_MAX
 from ....activation.context.activation_context import caller_of
 from ....activation.messages.envelope import Envelope
 from ....activation.messages.idempotency import IdempotentCall
+from ....codec.result_stamp import ResultStamp
 from ...rows.row_names import reply_key
+from ...turn.keyed_calls import stamp_in_reply
 from ...turn.stored_errors import mark_final, rebuild_error
 from ..history.archive import ArchivedRun, find_archived, stored_outcome
 from ..history.keys import FOR_HTTP_USER, archive_item, bare_key, id_of, is_of_member, is_unique_id, key_item
@@ -49,11 +51,13 @@ class StoredReply(NamedTuple):
         value: Its result.
         failure: Or else its exception, in wire form.
         stored_status: With a failure, the run's status, if that is stored.
+        result_stamp: The digest of the `ResultStamp` with which the result was stored, or 0.
     """
 
     value: Any
     failure: list[Any] | None = None
     stored_status: str | None = None
+    result_stamp: int = 0
 
     @property
     def status(self) -> str:
@@ -255,8 +259,9 @@ class _Search:
                 break
         else:
             return None
-        _arguments_digest, *outcome = store.codec.unpack_stored(reply, value_at=1)
-        return StoredReply(*outcome[:3])
+        stored = store.codec.unpack_stored(reply, value_at=1)
+        _arguments_digest, *outcome = stored
+        return StoredReply(*outcome[:3])._replace(result_stamp=stamp_in_reply(stored))
 
 
 def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
@@ -303,15 +308,23 @@ async def outcome_of(
     otherwise an encoded exception. The exception is marked as final, so that the handle does not ask again.
     """
     codec = cell.store.codec
+
+    def fitted(result: object) -> tuple[Any, BaseException | None]:
+        stamp = ResultStamp.of(handler.function)
+        try:
+            return stamp.fitted(result, found.result_stamp, f"{cell.name}.{handler.name}"), None
+        except CodecError as error:
+            return None, mark_final(error)
+
     if isinstance(found, StoredReply):
         if found.failure is None:
-            return found.value, None
+            return fitted(found.value)
         failure = found.failure
     else:
         outcome = await stored_outcome(cell.store, cell.row.name, found.id)
         if outcome is None:  # It has expired and was removed, just after its summary was read.
             return None, unknown_run(cell, handler, found.id)
         if isinstance(outcome, bytes):
-            return codec.unpack_stored(outcome, value_at=0)[0], None
+            return fitted(codec.unpack_stored(outcome, value_at=0)[0])
         failure = outcome
     return None, mark_final(rebuild_error(failure, codec))

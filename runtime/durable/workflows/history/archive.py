@@ -56,6 +56,7 @@ class ArchivedRun(NamedTuple):
         ended: The Unix time of its end.
         expires: The Unix time from which it is treated as unknown.
         is_whole: Whether its arguments and the results of its steps are archived too, so that it can be retried.
+        result_stamp: The digest of its handler's `ResultStamp`, or 0.
     """
 
     id: str
@@ -65,19 +66,20 @@ class ArchivedRun(NamedTuple):
     ended: float
     expires: int
     is_whole: bool
+    result_stamp: int = 0
 
     @classmethod
     def read(cls, id: str, value: bytes) -> ArchivedRun:
         """Decode the stored summary of the run with this unique id. Fields of later releases are ignored."""
-        header, metadata, status, ended, expires, is_whole, *_ = decode(value)
-        return cls(id, decode_header(header), decode_metadata(metadata), status, ended, expires, is_whole)
+        header, metadata, status, ended, expires, is_whole, *more = decode(value)
+        return cls(id, decode_header(header), decode_metadata(metadata), status, ended, expires, is_whole, *more[:1])
 
     @property
     def value(self) -> bytes:
         """The stored form of the summary."""
         header = encode_header(self.header)
         metadata = encode_metadata(self.metadata)
-        return encode([header, metadata, self.status, self.ended, self.expires, self.is_whole])
+        return encode([header, metadata, self.status, self.ended, self.expires, self.is_whole, self.result_stamp])
 
     @property
     def key_items(self) -> list[str]:

@@ -35,7 +35,9 @@ class RunOutcome(NamedTuple):
     stored: StoredRun | None = None
 
 
-def stage_archive(table: RunTable, run: WorkflowRun, outcome: RunOutcome, now: float, seconds: float) -> None:
+def stage_archive(
+    table: RunTable, run: WorkflowRun, outcome: RunOutcome, now: float, seconds: float, result_stamp: int
+) -> None:
     """Archive a run for some `seconds` from the Unix time `now`, in the open transaction. `stage_end` must follow.
 
     The archive keeps an ended run for its handles and for operators, as items in the actor's row. A run is archived
@@ -63,6 +65,7 @@ def stage_archive(table: RunTable, run: WorkflowRun, outcome: RunOutcome, now: f
         ended=now,
         expires=math.ceil(now + seconds),
         is_whole=is_whole,
+        result_stamp=result_stamp,
     )
     items = {archive_item(run.id): archived.value, archive_item(run.id, OUTCOME): encode(outcome.value)}
     for number, page in enumerate(_pages(records)):
