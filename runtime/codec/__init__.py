@@ -28,9 +28,12 @@ Untrusted input:
 Stored data, and classes that change:
 
 * `state_format` stores and migrates a state. `outdated` has the stand-ins that ``migrate`` receives.
-* `unknown_fields` preserves the fields of newer code, and `former_names` follows renamed ones.
+* `unknown_fields` preserves the fields of newer code, and `former_names` follows renamed ones. `field_history` tells
+  a renaming from separate changes.
+* `recasting` loads a record whose class has changed its library, and `heirs` one whose class is gone.
 * `merged_keys` and `whole_values` prevent silent losses. `cached_values` removes the values of cached properties.
-* `type_stamp` and `call_stamp` notice that a declared type has changed since a value was stored.
+* `type_stamp`, `call_stamp` and `result_stamp` notice that a declared type has changed since a value was stored.
+  `conversion` then converts it, if that loses nothing.
 * `value_bytes` puts a stamp or a class name into an encoded value.
 * `digests` recognizes equal arguments, for idempotency keys.
 

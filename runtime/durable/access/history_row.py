@@ -14,7 +14,7 @@ import uuid
 
 from ringcast.errors import StoreError
 
-from ...codec.field_history import FieldHistory, pack_versions, unpack_versions
+from ...codec.field_history import FieldHistory, Version, pack_versions, unpack_versions
 from ...codec.type_stamp import TypeStamp
 from ...stores import Claim, Outcome, Reply, Store, Write
 
@@ -36,16 +36,23 @@ class HistoryRow:
         self._history = history
         self._writing = asyncio.Lock()
 
-    async def read(self) -> None:
-        """Fill the history. Raise `StoreError` if the store is unavailable."""
-        self._history.versions = unpack_versions(await self._store.reply(ROW, _KEY, 0.0))
+    @classmethod
+    async def read(cls, store: Store, node: str, history: FieldHistory) -> HistoryRow | None:
+        """Fill a history from a store, or raise `StoreError`. Return None if the store needs no history."""
+        if store.name == "memory:":  # It ends with the process, so no other release meets it.
+            return None
+        history.versions = unpack_versions(await store.reply(ROW, _KEY, 0.0))
+        return cls(store, node, history)
 
     async def record(self) -> None:
         """Add the classes that the history has noted."""
         async with self._writing:
             unrecorded = self._history.unrecorded
-            annotations = [unrecorded.pop() for _ in range(len(unrecorded))]  # Another thread may be adding one.
-            changed = self._history.extended(TypeStamp(annotations).versions)
+            declared: dict[str, Version] = {}
+            while unrecorded:
+                with contextlib.suppress(Exception):  # An annotation can run any code, and must not stop the node.
+                    declared |= TypeStamp(unrecorded.pop(0)).versions
+            changed = self._history.extended(declared)
             with contextlib.suppress(StoreError):
                 for _ in range(_TRIES if changed else 0):
                     claimed = await self._store.claim(Claim(ROW, uuid.uuid4().hex, 0, self._node))
