@@ -24,6 +24,8 @@ _SAME_ITEMS: frozenset[tuple[type, type]] = frozenset(
 )
 """The pairs of a stored container's class and a declared one that is made by calling it."""
 
+_SECRETS: dict[type, str] = {str: "SecretStr", bytes: "SecretBytes"}
+
 
 class TypeConversion:
     """Converts values. It changes none of them, but copies each container and record in which a part is converted."""
@@ -107,7 +109,7 @@ def _as_type(value: Any, annotation: Any) -> object:
     if declared is tuple and stored is list and len(arguments) > 1 and arguments[-1] is not Ellipsis:
         return tuple(value) if len(value) == len(arguments) else None
     is_counter = (stored, declared) == (dict, Counter) and all(type(count) is int for count in value.values())
-    secret = {str: "SecretStr", bytes: "SecretBytes"}.get(stored)
+    secret = _SECRETS.get(stored)
     if (stored, declared) in _SAME_ITEMS or is_counter or (secret and derives(declared, "pydantic.types", secret)):
         return cast("Any", declared)(value)
     return None

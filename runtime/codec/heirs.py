@@ -15,7 +15,7 @@ import inspect
 import sys
 from collections import deque
 from dataclasses import dataclass
-from typing import Any, get_args, get_origin
+from typing import Any, cast, get_args, get_origin
 
 from ringcast.errors import CodecError
 
@@ -27,7 +27,7 @@ from .records import RECORD_CODES, kind_of
 from .type_comparison import alternatives_of, field_annotations, is_typed_dict, item_annotations
 from .type_stamp import has_fields_of, name_in_stamps
 
-_SEQUENCES = (list, tuple, set, frozenset, deque)
+_CONTAINERS: tuple[type, ...] = (dict, list, tuple, set, frozenset, deque)
 
 
 @dataclass(eq=False)
@@ -74,16 +74,16 @@ class _HeirSearch:
             self._visit_orphan(value, annotation)
         elif (kind := kind_of(cls)) is not None:
             self.visit_fields(cls, {name: getattr(value, name, None) for name in kind.names})
-        elif issubclass(cls, (dict, *_SEQUENCES)):
+        elif issubclass(cls, _CONTAINERS):
             containers = [one for one in alternatives_of(annotation) if _may_hold(one, cls)]
-            container = containers[0] if len(containers) == 1 else Any
+            container: Any = containers[0] if len(containers) == 1 else Any
             if is_typed_dict(container):
                 self.visit_fields(container, value)
             else:
                 for item, declared, _ in item_annotations(value, container):
                     self.visit(item, declared)
 
-    def visit_fields(self, cls: type, fields: dict[str, Any]) -> None:
+    def visit_fields(self, cls: Any, fields: dict[str, Any]) -> None:
         kind = kind_of(cls)
         annotations = field_annotations(cls)
         for name, value in fields.items():
@@ -124,7 +124,7 @@ def _only_record_class(annotation: Any) -> type | None:
             return None
     if len(found) != 1:
         return None
-    subclasses: list[type] = type.__subclasses__(found[0])
+    subclasses: list[type] = cast("Any", type).__subclasses__(found[0])
     # pydantic makes a subclass for `Page[int]`, whose records are stored as those of `Page`.
     return found[0] if all("[" in subclass.__name__ for subclass in subclasses) else None
 

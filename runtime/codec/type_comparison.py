@@ -140,16 +140,17 @@ def item_annotations(value: Any, annotation: Any) -> Iterator[tuple[Any, Any, st
     """Yield each item of a container with its annotation and its step in a path. A dict has its keys as items too."""
     origin = get_origin(annotation)
     arguments = get_args(annotation)
-    if isinstance(value, dict):
+    cls: type = value.__class__
+    if issubclass(cls, dict):
         key_type, item_type = (*arguments, Any, Any)[:2] if origin in _MAPPINGS + _OTHER_MAPPINGS else (Any, Any)
-        for key, item in cast("dict[Any, Any]", value).items():
+        for key, item in value.items():
             yield key, key_type, ".keys()[*]"
             yield item, item_type, "[*]"
     elif origin is tuple and arguments and arguments[-1] is not Ellipsis:
         # `tuple[int]` is often written for a tuple of any length, so the length is not compared.
         for index, item in enumerate(value):
             yield item, arguments[index] if index < len(arguments) else Any, f"[{index}]"
-    elif value.__class__ in _COLLECTIONS:
+    elif cls in _COLLECTIONS:
         item_type = arguments[0] if origin in _COLLECTIONS + _OTHER_COLLECTIONS and arguments else Any
         for item in value:
             yield item, item_type, "[*]"
@@ -193,7 +194,7 @@ def _has_stored_instances(cls: type[Any]) -> bool:
         return True
     if derives(cls, "numpy", "ndarray") or issubclass(cls, BaseException):
         return True
-    if adapter_of(cls) is None:
+    if adapter_of(cast("Any", cls)) is None:
         return False
     # Some of pydantic's classes only describe how to validate another type. They have no constructor.
     has_constructor = cast("object", cls.__init__) is not object.__init__ or issubclass(cls, str | int | bytes)

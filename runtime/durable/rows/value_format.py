@@ -97,6 +97,7 @@ class ValueFormat:
 
     @functools.cached_property
     def _packed_stamp(self) -> bytes:
+        packed: bytes | None
         if not isinstance(self.of, type):
             packed = self._stamp.packed
         elif (packed := _packed_stamps.get(self.of)) is None:
