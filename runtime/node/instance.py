@@ -231,7 +231,7 @@ class NodeInstance:
             self.log.warning(warning)
         self._judge_default_store(is_serving=is_serving)
         is_alone = self.options.describe(self.options.trust).looks == NO_DISCOVERY
-        self.parts.store.may_only_read = is_alone and not self._has_declared_serving
+        self.parts.store.may_only_read = is_alone and not self.has_declared_serving
         self._judge_checkpoint_folder(is_serving=is_serving)
 
         self._first_view = self.loop.create_future()

@@ -72,8 +72,8 @@ async def test_an_update_is_a_transaction(node: Node) -> None:
 @on_one_node
 async def test_values_are_stored_by_fields_and_migrated(node: Node) -> None:
     await node.dict("carts", Cart).set("ann", Cart(["tea"]))
-    for wrong in (Basket, int):
-        with pytest.raises(StoreError, match=r"dict 'carts'.*items"):
+    for wrong, why in ((Basket, "a field 'items'"), (int, "of the type dict, not of")):
+        with pytest.raises(StoreError, match=f"dict 'carts'.*{why}"):
             await node.dict("carts", wrong).get("ann")
     baskets = node.dict("carts", Basket, schema=2, migrate=lambda old, _: {"goods": old["items"]})
     await baskets.update("ann", lambda basket: basket.goods.append("jam"))
