@@ -72,7 +72,9 @@ def test_private_properties_are_allowed() -> None:
     assert actor_type(body(_total=property(one))).messages == {}
 
 
-@pytest.mark.parametrize("name", ["on_payment", "on_message", "on_status", "on_step", "on_stop_button"])
+@pytest.mark.parametrize(
+    "name", ["on_payment", "on_message", "on_status", "on_step", "on_post", "on_state", "on_stop_button"]
+)
 def test_a_handler_may_begin_with_on(name: str) -> None:
     async def handle(self: Any) -> None: ...
 
