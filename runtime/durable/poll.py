@@ -188,7 +188,8 @@ class Poll:
                 self._recheck_reminders(self._clock_mark.read(page))
 
             ambiguous_rows: list[_AmbiguousRow] = []
-            await run_to_end(self._set_alarms(page, class_of, ambiguous_rows))
+            own_rows = await self._store.without_unclaimed_objects(page)
+            await run_to_end(self._set_alarms(own_rows, class_of, ambiguous_rows))
             for row in ambiguous_rows:
                 key = await self._store.key_of(store, row.class_name, row.key_in_name)
                 self._set_alarm(row.due, row.class_name, key, class_of)

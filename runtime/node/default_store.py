@@ -203,6 +203,10 @@ class DefaultStoreUse:
         if self._project is not None:
             await self._project.admit(names)
 
+    async def claims(self) -> Mapping[str, bool] | None:
+        """See `ProjectStore.claims`. The file of a named cluster has none."""
+        return None if self._project is None else await self._project.claims()
+
 
 def why_lost(file: Path, mount: Mount, environment: Mapping[str, str], *, is_serving: bool) -> str:
     """Return the evidence that a deployment would lose a file on this mount, or an empty string."""

@@ -39,6 +39,8 @@ class ProjectStore:
         self._place = place
         self._shared = shared
         self._file: Path | None = None
+        self._project: str | None = None
+        """The project's name in the index, once a call of `admit` has passed."""
         self._claimed: set[str] = set()
         self._left_behind: set[str] | None = None
         """On an own file, the names that have data only in the shared one, and that no project has claimed."""
@@ -81,10 +83,22 @@ class ProjectStore:
                 unclaimed = _readable_names_in(self._shared) - index.claims().keys()
                 self._left_behind = unclaimed and unclaimed - _readable_names_in(file)
 
+        self._project = project
         if self._left_behind is None:
             self._claimed |= names  # only now, when the claims are committed
         else:
             self._require_none_left_behind(self._left_behind & names)
+
+    async def claims(self) -> dict[str, bool] | None:
+        """Return each claimed name in the shared file, and whether this project has it. None on an own file.
+
+        They are read anew each time, because other nodes of the project claim names too.
+        """
+        return await run_in_own_thread(self._claims) if self._file == self._shared else None
+
+    def _claims(self) -> dict[str, bool]:
+        with ProjectIndex.opened(self._shared.parent) as index:
+            return {name: owner == self._project for name, owner in index.claims().items()}
 
     def _choose(self, index: ProjectIndex, project: str, names: set[str]) -> Path:
         own = self._shared.with_name(project)

@@ -10,6 +10,8 @@ from .row_names import actor_of_row, class_of_row, row_prefixes
 _SHARED_OBJECTS = {"ringcast:Dict": "dict", "ringcast:Queue": "queue", "ringcast:Log": "topic"}
 """The built-in classes that store shared objects. An actor's key is the object's name, or begins with it."""
 
+_PREFIXES = tuple(prefix for class_name in _SHARED_OBJECTS for prefix in row_prefixes(class_name))
+
 
 class OwnerOfRow(NamedTuple):
     """The class or shared object that has a row.
@@ -35,3 +37,8 @@ def owner_of_row(row: str) -> OwnerOfRow:
     name: object = key if key is None or isinstance(key, str | int) else key[0]
     is_of_application = isinstance(name, str) and not name.startswith(BUILT_IN)
     return OwnerOfRow(f"{kind} {name!r}" if is_of_application else "", row)
+
+
+def shared_object_of_row(row: str) -> str:
+    """Return the `OwnerOfRow` name of the application's shared object that has a row, or else an empty string."""
+    return owner_of_row(row).name if row.startswith(_PREFIXES) else ""

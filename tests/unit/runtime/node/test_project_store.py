@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import os
 import re
 import shutil
+import sqlite3
 import sys
 from collections.abc import AsyncGenerator
 from pathlib import Path
@@ -204,6 +206,33 @@ async def test_shared_objects_are_claimed_too() -> None:
         assert await taken("shop") == "first"
         with pytest.raises(ConfigError, match="cannot use queue 'mails'"):
             await taken("blog")
+
+
+async def test_a_project_wakes_only_the_topics_that_it_has_claimed() -> None:
+    async def publish(node: Node, topic: str) -> None:
+        await node.topic(topic, str, keep=60).publish("news")
+
+    def woken_topics(node: Node) -> set[str]:
+        actor = node._parts.store.class_of("ringcast:Log")
+        assert actor is not None
+        return {topic for topic, _ in node._parts.host.classes.of(actor).cells}
+
+    async with running(".", "Posts", store=shared()) as (node, tally):
+        await tally.add()
+        await publish(node, "orders")
+    await add(".", "Orders", store=shared())
+    async with running("blog", "Posts") as (node, _):
+        await publish(node, "comments")
+    with contextlib.closing(sqlite3.connect(shared().removeprefix("sqlite:///"))) as file, file:
+        for topic, due in (("orders", 1e9), ("comments", 1e9 + 1)):  # Their sweeps are overdue, in this order.
+            file.execute("UPDATE ringcast_state SET due = ? WHERE due AND id LIKE ?", (due, f"%Log%{topic}%"))
+
+    async with running("blog", "Posts") as (node, _), asyncio.timeout(20):
+        while "comments" not in woken_topics(node):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        assert woken_topics(node) == {"comments"}
+    async with running("shop", "Orders") as (node, _):
+        await publish(node, "orders")
 
 
 async def test_a_project_that_has_run_before_keeps_data_that_it_uses_only_later() -> None:
