@@ -256,3 +256,15 @@ async def test_data_that_another_project_has_claimed_does_not_stop_one_on_its_ow
     await add(".", "Orders", store=shared())
     await add("shop", "Other")
     assert [await add("blog", "Orders"), await add("shop", "Orders")] == [2, 1]
+
+
+@pytest.mark.parametrize("is_named", [False, True])
+async def test_the_advice_to_start_anew_spares_the_shared_file(is_named: bool) -> None:
+    await add(".", store=shared())
+    with imported(tally=CLASS.format(name="Tally").replace("[int]", "[list[str]]")) as module:
+        with contextlib.chdir("shop"):
+            node = Node(discovery=[], hosts=["tally"], store=shared() if is_named else None)
+        async with node:
+            with pytest.raises(StoreError, match=r"keep that file.*`ringcast state delete`.*RINGCAST_STORE") as raised:
+                await node.ref(module.Tally, 1).add()
+    assert "and delete" not in str(raised.value)
