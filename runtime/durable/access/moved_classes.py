@@ -9,6 +9,9 @@ never refused later because a neighbour was removed.
 
 Adding ``name=`` changes the stored name too. The only former name is then the default name, so that check needs neither
 a search of the store nor a mark.
+
+In the default store that projects share, a name that another project has claimed is no former name. One that nobody has
+claimed may be of a project that has yet to run, so a mere likeness to it causes a warning instead of a refusal.
 """
 
 from __future__ import annotations
@@ -16,10 +19,11 @@ from __future__ import annotations
 import asyncio
 import sys
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from ringcast.errors import ConfigError
+from ringcast.logger import get_logger
 
 from ....actors.actor import ActorType, imported_type
 from ....actors.job_target import SCHEDULE, has_default_name, is_job_class
@@ -81,18 +85,33 @@ class StoredNames:
         elif key != SCHEDULE:  # A job has no state, apart from its schedule, which the new name starts again.
             self.with_data[name] = False
 
+    def with_data_of(self, names: Iterable[str]) -> StoredNames:
+        """Return a copy in which only these names can have data."""
+        part = StoredNames()
+        part.seen = set(self.seen)
+        part.with_data = {name: self.with_data[name] for name in names if name in self.with_data}
+        return part
+
+    def former_names(self, actor: ActorType) -> list[str]:
+        """Return the names with data that an unnamed class may have had. There are none if the store knows its own."""
+        name = stored_name(actor)
+        return [] if name in self.seen else sorted(one for one in self._fitting(actor) if may_be_former(one, name))
+
+    def _fitting(self, actor: ActorType) -> list[str]:
+        is_job = is_job_class(actor.cls)
+        return [name for name, may_be_job in self.with_data.items() if may_be_job or not is_job]
+
     def refusal(self, actor: ActorType) -> tuple[str, str] | None:
         """Return why a class must not use the store, and what to do. Return None if it may."""
         name = stored_name(actor)
         if name in self.seen or not traits_of(actor.name).has_own_rows:
             return None
         is_job = is_job_class(actor.cls)
-        fitting = (other for other, may_be_job in self.with_data.items() if may_be_job or not is_job)
         what, keyword = ("job", "@job(name={!r})") if is_job else ("class", "the class keyword name={!r}")
 
         if not _is_unnamed(actor):
             before = _name_before_naming(actor)
-            if before is None or before not in fitting:
+            if before is None or before not in self._fitting(actor):
                 return None
             return (
                 f"the {what} {name} has no stored data, but the store has data of {before}, "
@@ -101,7 +120,7 @@ class StoredNames:
                 f"To start it empty instead, also rename the {'function' if is_job else 'class'} in the code.",
             )
 
-        former = sorted(other for other in fitting if may_be_former(other, name))
+        former = self.former_names(actor)
         if not former:
             return None
         return (
@@ -119,21 +138,28 @@ class NameCheck:
         self._node = node
         self._refusals: dict[str, tuple[str, str] | None] = {}
 
-    async def require_data_at_hand(self, store: IndexStore, actors: Iterable[ActorType]) -> None:
-        """Raise `ConfigError` if one of these classes may have left data behind, or `StoreError` if the store fails."""
+    async def require_data_at_hand(
+        self, store: IndexStore, actors: Iterable[ActorType], claims: Mapping[str, bool] | None
+    ) -> None:
+        """Raise `ConfigError` if one of these classes may have left data behind, or `StoreError` if the store fails.
+
+        If projects share the store, `claims` has each claimed name, and whether this project has it.
+        """
         own = {stored_name(actor): actor for actor in actors if traits_of(actor.name).has_own_rows}
         unchecked = {name: actor for name, actor in own.items() if name not in self._refusals}
         if unnamed := {name: actor for name, actor in unchecked.items() if _is_unnamed(actor)}:
-            await self._check_unnamed(store, unnamed)
+            await self._check_unnamed(store, unnamed, claims)
         if named := [name for name in unchecked if name not in unnamed]:
-            found = await asyncio.gather(*(_refusal_of_named(store, unchecked[name]) for name in named))
+            found = await asyncio.gather(*(_refusal_of_named(store, unchecked[name], claims) for name in named))
             self._refusals.update(zip(named, found, strict=True))
 
         refusals = [refusal for name in own if (refusal := self._refusals[name]) is not None]
         if refusals:
             raise ConfigError(" Also, ".join(f"{cause}. {remedy}" for cause, remedy in refusals).removesuffix("."))
 
-    async def _check_unnamed(self, store: IndexStore, actors: dict[str, ActorType]) -> None:
+    async def _check_unnamed(
+        self, store: IndexStore, actors: dict[str, ActorType], claims: Mapping[str, bool] | None
+    ) -> None:
         names = StoredNames()
         for row in await store.read_rows(
             [row_id(kind, name) for kind in _RECORDS_OF_NAMES for name in actors], RECEIPT
@@ -142,17 +168,32 @@ class NameCheck:
         unmarked = sorted(actors.keys() - names.seen)
         if unmarked:
             await _search(store, unmarked, names)
-        refusals = {name: names.refusal(actor) for name, actor in actors.items()}
+        own = names if claims is None else names.with_data_of(name for name, is_own in claims.items() if is_own)
+        unclaimed = names.with_data_of(() if claims is None else names.with_data.keys() - claims.keys())
+        refusals = {name: own.refusal(actor) for name, actor in actors.items()}
         for name in unmarked:
             if refusals[name] is None:  # A claim is enough to make a row.
                 await store.claim(Claim(row_id(MARK, name), uuid.uuid4().hex, 0, self._node))
+                self._warn_of_likeness(actors[name], unclaimed)
         self._refusals |= refusals
 
+    def _warn_of_likeness(self, actor: ActorType, unclaimed: StoredNames) -> None:
+        if alike := unclaimed.former_names(actor):
+            get_logger("ringcast").warning(
+                "a class or job starts empty beside data that no project has claimed; "
+                "if that is its own, keep it by setting name= to the name in `unclaimed`",
+                node=self._node,
+                actor_class=stored_name(actor),
+                unclaimed=alike,
+            )
 
-async def _refusal_of_named(store: IndexStore, actor: ActorType) -> tuple[str, str] | None:
+
+async def _refusal_of_named(
+    store: IndexStore, actor: ActorType, claims: Mapping[str, bool] | None
+) -> tuple[str, str] | None:
     """See `StoredNames.refusal`. If the default name has no rows, as is usual, this takes one request."""
     before = _name_before_naming(actor)
-    if before is None:
+    if before is None or (claims is not None and claims.get(before) is False):
         return None
     names = StoredNames()
     async for page in scan.heads(store, row_prefix(before)):

@@ -268,3 +268,36 @@ async def test_the_advice_to_start_anew_spares_the_shared_file(is_named: bool) -
             with pytest.raises(StoreError, match=r"keep that file.*`ringcast state delete`.*RINGCAST_STORE") as raised:
                 await node.ref(module.Tally, 1).add()
     assert "and delete" not in str(raised.value)
+
+
+async def add_to_class(folder: str, class_name: str, keywords: str = "", **options: Any) -> Any:
+    """Like `add`, for a class that has no ``name=`` unless `keywords` gives it one."""
+    with imported(tally=CLASS.replace(', name="{name}"', keywords).replace("Tally", class_name)) as module:
+        with contextlib.chdir(folder):
+            node = Node(discovery=[], hosts=["tally"], config=NodeConfig(task_slots=0), **options)
+        async with node:
+            return await node.ref(getattr(module, class_name), 1).add()
+
+
+@pytest.mark.parametrize("is_claimed", [True, False])
+async def test_the_class_of_another_project_is_no_former_name(is_claimed: bool) -> None:
+    await add_to_class(".", "Account", store=shared())
+    await add(".", "Posts", store=shared())
+    await add("blog", "Posts")
+    if is_claimed:
+        await add_to_class("shop", "Account")
+
+    with capture_logs() as lines:
+        assert await add_to_class("blog", "Cart") == 1
+    warned_of = [line["unclaimed"] for line in lines if "unclaimed" in line and line["log_level"] == "warning"]
+    assert warned_of == ([] if is_claimed else [["tally:Account"]])
+    assert await add_to_class("shop", "Account") == (3 if is_claimed else 2)
+    assert await add_to_class("blog", "Account", ', name="blog.Account"') == 1
+
+
+async def test_a_class_that_the_project_has_claimed_is_a_former_name() -> None:
+    await add_to_class(".", "Account", store=shared())
+    await add_to_class("shop", "Account")
+    for class_name, keywords in (("Wallet", ""), ("Account", ', name="shop.Account"')):
+        with pytest.raises(ConfigError, match="name='tally:Account'"):
+            await add_to_class("shop", class_name, keywords)
