@@ -66,13 +66,26 @@ def is_marked(folder: Path) -> bool:
 
 
 def running_script() -> Path | None:
-    """Return the file of ``python FILE.py``. None for an installed command, ``python -m`` and a notebook."""
+    """Return the file that ``python FILE.py`` or ``python -m`` runs. None for an installed program and a notebook."""
     main = sys.modules.get("__main__")
     file = getattr(main, "__file__", None)
-    if file is None or getattr(main, "__spec__", None) is not None:
+    if file is None:
         return None
     script = Path(file).resolve()
+    if getattr(main, "__spec__", None) is not None and _is_of_library(script):
+        return None
     return script if script.suffix == ".py" and not script.is_relative_to(Path(sys.prefix).resolve()) else None
+
+
+def _is_of_library(module: Path) -> bool:
+    """Return whether a module is of an installed package, of the standard library, or of ringcast itself.
+
+    Its place then says nothing about the project, as with ``python -m uvicorn``.
+    """
+    standard_library = Path(contextlib.__file__).resolve().parent
+    ringcast = Path(__file__).resolve().parents[1]
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(module.parts)
+    return is_installed or module.is_relative_to(standard_library) or module.is_relative_to(ringcast)
 
 
 def _home() -> Path:

@@ -85,6 +85,7 @@ class ProjectPlace:
         folders: Those whose store it would use, in that order.
         working_project: The project of the working directory.
         script: The running script, if there is one.
+        origins: The script's folder and the working directory. Either was the project if no folder had a mark.
         is_adrift: Whether no marked project has the process, so that the script says more than the working directory.
         tags: The discovery tags of its secret.
         is_secret_named: Whether a setting names that secret.
@@ -94,6 +95,7 @@ class ProjectPlace:
     folders: tuple[Path, ...]
     working_project: Path
     script: Path | None
+    origins: tuple[Path, ...]
     is_adrift: bool
     tags: tuple[str, ...]
     is_secret_named: bool
@@ -111,7 +113,10 @@ class ProjectPlace:
                 own = folders[0]
         is_named = trust is not None and trust.is_named
         tags = trust.tags if trust is not None and (is_named or trust.is_of_project) else ()
-        return cls(own, tuple(folders), working_project(), script, is_adrift, tags, is_named)
+        origins = [] if script is None else [script.parent]
+        with contextlib.suppress(FileNotFoundError):  # The folder was deleted.
+            origins.append(Path.cwd())
+        return cls(own, tuple(folders), working_project(), script, tuple(origins), is_adrift, tags, is_named)
 
 
 @dataclass(frozen=True, slots=True)

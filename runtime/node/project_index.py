@@ -3,9 +3,10 @@
 A project is found by *marks*. In this order, they are:
 
 1. The path of the running script, if the working directory is in no marked project, as under cron.
-2. The path of its folder. A new checkout in the same place keeps the data.
-3. Its `identities_of`, which a renamed folder keeps and a copy lacks.
-4. A secret that a setting names. Nodes with that secret form one cluster from any folder, and so need one store.
+2. The path of a folder inside it that was a project of its own, until ``git init`` or the like marked a parent.
+3. The path of its folder. A new checkout in the same place keeps the data.
+4. Its `identities_of`, which a renamed folder keeps and a copy lacks.
+5. A secret that a setting names. Nodes with that secret form one cluster from any folder, and so need one store.
 
 It also has the *claims*: which project has which class or shared object in the shared file; see `project_store`.
 """
@@ -22,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, StoreError
-from ringcast.security.generated_secrets import identities_of
+from ringcast.security.generated_secrets import identities_of, project_around
 
 if TYPE_CHECKING:
     from .default_store import ProjectPlace
@@ -45,8 +46,9 @@ _IDENTITIES_MAX = 32
 class ProjectIndex:
     """The record during one transaction. A project is known by the name of its own file."""
 
-    def __init__(self, connection: sqlite3.Connection) -> None:
+    def __init__(self, connection: sqlite3.Connection, stores: Path) -> None:
         self._connection = connection
+        self._stores = stores
 
     @classmethod
     @contextlib.contextmanager
@@ -60,7 +62,7 @@ class ProjectIndex:
                 connection.execute("BEGIN IMMEDIATE")
                 for table in _TABLES:
                     connection.execute(table)
-                yield cls(connection)
+                yield cls(connection, folder)
         except (sqlite3.Error, OSError) as error:
             raise StoreError(
                 f"the default store cannot be opened, because {path} is unusable: {error}. Set XDG_DATA_HOME to a "
@@ -88,6 +90,8 @@ class ProjectIndex:
     def _find(self, place: ProjectPlace) -> str | None:
         if place.script is not None and place.is_adrift and (project := self._marked("script", place.script)):
             return project
+        if project := self._enclosed(place):
+            return project
         for folder in place.folders:
             if project := self._marked("folder", folder):
                 return project
@@ -100,6 +104,37 @@ class ProjectIndex:
             if project := self._marked("secret", tag):
                 return project
         return None
+
+    def _enclosed(self, place: ProjectPlace) -> str | None:
+        """Return the project of an unmarked folder that has data, and has since become part of this project's folder.
+
+        The only such project becomes that of the whole folder. Stores cannot be merged, so if there are several, or the
+        whole folder has data too, each stays with the programs that run in its folder.
+        """
+        whole = place.own_folder
+        inside = {
+            folder: project
+            for project, folder in self.folders().items()
+            if whole in folder.parents
+            and os.path.isdir(folder)
+            and project_around(folder) == whole
+            and self._has_data(project)
+        }
+        of_whole = self._marked("folder", whole)
+        if len(inside) == 1 and (of_whole is None or not self._has_data(of_whole)):
+            [project] = inside.values()
+            self._connection.execute("DELETE FROM mark WHERE project = ?", (of_whole,))
+            self._settle(project, whole)
+            return project
+
+        of_script = None if place.script is None else self._marked("script", place.script)
+        if of_script in inside.values():
+            return of_script
+        return next((inside[folder] for folder in place.origins if folder in inside), None)
+
+    def _has_data(self, project: str) -> bool:
+        """Return whether a project has a file or a claim. A command may have recorded one that has neither."""
+        return (self._stores / project).exists() or project in self.claims().values()
 
     def _settle(self, project: str, folder: Path) -> None:
         """Record a project's folder. Whatever comes to be in its former one is another project."""

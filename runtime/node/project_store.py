@@ -157,7 +157,7 @@ class ProjectStore:
             return
         for other in alike:
             if other.name in folders and folders[other.name].exists():
-                get_logger("ringcast").info(
+                get_logger("ringcast").warning(
                     "this project begins with an empty store; to use that of a similar one, set RINGCAST_STORE",
                     project=str(self._place.own_folder),
                     similar_project=str(folders[other.name]),

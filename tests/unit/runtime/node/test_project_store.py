@@ -10,6 +10,7 @@ import shutil
 import sqlite3
 import sys
 from collections.abc import AsyncGenerator
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -17,9 +18,10 @@ from typing import Any
 import pytest
 from structlog.testing import capture_logs
 
+import ringcast
 from ringcast import ConfigError, Node, NodeConfig, StoreError
 from ringcast.runtime.durable.access import store_user
-from ringcast.security.generated_secrets import project_secret
+from ringcast.security.generated_secrets import project_secret, running_script
 from ringcast.security.private import user_data
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.durable.deployments import imported, undeploy
@@ -95,7 +97,9 @@ async def test_a_renamed_project_keeps_its_data_and_a_copy_says_that_it_has_none
     shutil.copytree("shop", "copy")
     with capture_logs() as lines:
         assert await add("copy") == 1
-    [store] = [line["its_store"] for line in lines if "begins with an empty store" in line["event"]]
+    [line] = [line for line in lines if "begins with an empty store" in line["event"]]
+    assert line["log_level"] == "warning"
+    store = line["its_store"]
 
     os.rename("shop", "renamed")
     assert await add("renamed") == 2
@@ -123,6 +127,47 @@ async def test_a_script_keeps_its_data_in_whichever_folder_it_runs(
     for count, folder in enumerate(folders, 1):
         os.makedirs(folder, exist_ok=True)
         assert await add(folder) == count
+
+
+def run_as_module(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    main = ModuleType("__main__")
+    main.__file__ = str(file)
+    main.__spec__ = ModuleSpec(file.stem, None)
+    monkeypatch.setitem(sys.modules, "__main__", main)
+
+
+async def test_a_module_keeps_its_data_when_it_runs_from_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    run_as_module(tmp_path / "shop" / "main.py", monkeypatch)
+    assert [await add("shop"), await add(".")] == [1, 2]
+
+
+def test_the_module_of_a_library_is_no_script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for folder in (tmp_path / "site-packages", Path(contextlib.__file__).parent, Path(ringcast.__file__).parent):
+        run_as_module(folder / "__main__.py", monkeypatch)
+        assert running_script() is None
+
+
+async def test_a_folder_keeps_its_data_when_its_parent_becomes_a_project() -> None:
+    os.makedirs("lab/scripts")
+    await add("lab/scripts")
+    os.mkdir("lab/.git")
+    assert [await add("lab/scripts"), await add("lab")] == [2, 3]
+
+
+@pytest.mark.parametrize("other", ["lab", "lab/notebooks"])
+async def test_several_folders_keep_their_data_when_their_parent_becomes_a_project(other: str) -> None:
+    for folder in ("lab/scripts", "lab/notebooks"):
+        os.makedirs(folder)
+    assert [await add("lab/scripts"), await add(other), await add(other)] == [1, 1, 2]
+    os.mkdir("lab/.git")
+    assert [await add("lab/scripts"), await add(other), await add("lab/scripts")] == [2, 3, 3]
+
+
+async def test_a_project_does_not_take_the_data_of_a_marked_one_inside_it() -> None:
+    await add("shop")
+    os.mkdir(".git")
+    assert [await add("."), await add("shop")] == [1, 2]
 
 
 async def test_nodes_with_one_named_secret_have_one_store() -> None:
