@@ -74,8 +74,9 @@ class _UnstampedField(NamedTuple):
         field: Its class and name.
         key: Its encoded name.
         how: The hash of its present annotation.
-        class_name: The name of its class if the stamp lacks all of that. A value that has this name is not compared,
-            because the class has stood in a place where its writer allowed any.
+        class_name: The encoded name of its class if the stamp lacks all of that. A value that has this name is not
+            compared, because the class has stood in a place where its writer allowed any. The encoding includes the
+            length, so that ``shop:Item`` is not found in ``shop:ItemV1``.
     """
 
     field: FieldOfClass
@@ -278,7 +279,7 @@ class TypeStamp:
                 continue
             label = self._label(cls)
             is_known = not label or has_fields_of(stored, label, kind.names)
-            class_name = None if is_known else name_in_history(cls).encode()
+            class_name = None if is_known else _msgpack.packb(name_in_history(cls))
             # A class gains a label when it becomes a member of a union, and loses it when it becomes the whole type.
             other_label = "" if label else name_in_stamps(cls)
             for name, how in _version_of(kind).items():

@@ -173,3 +173,17 @@ async def test_a_checkpoint_is_converted(value: str) -> None:
         await nodes.leave(0)
         await nodes.start(0, hosts=[code])
         assert await nodes.ref(code.Till, 1).read(code.Money() if value.startswith("Money") else None) == code.value()
+
+
+@simulated
+async def test_a_new_name_that_is_part_of_the_old_one_does_not_hide_a_changed_type() -> None:
+    before = line("ItemV1") + order("ItemV1", "ItemV1(9)")
+    after = line("Item", fields="cents: str = ''") + order("Item")
+    assert all("cents is stored as int" in error for error in await read_by({"shop": before}, {"shop": after}))
+    assert await read_by({"shop": before}, {"shop": line("Item") + order("Item")}) == {"Kept(part=Item(cents=9))"}
+
+
+@simulated
+async def test_an_inexact_record_still_loads_when_its_place_begins_to_name_its_class() -> None:
+    before, after = line() + order("Any", "Line(1.5)"), line() + order("Line")
+    assert await read_by({"shop": before}, {"shop": after}) == {"Kept(part=Line(cents=1.5))"}
