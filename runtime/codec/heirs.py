@@ -6,6 +6,10 @@ because the record may have been any of them.
 
 An heir of another name must be new: if the value's writer had both classes, they mean different things. That is so when
 a member of a union was deleted, or when older code reads a new subclass.
+
+Nor may two classes become one, since only its class may tell a deposit from a withdrawal. A value may hold just one of
+them, so the stamp must agree that the place had no other. It has only a hash of the annotation. So any change of that,
+beyond the new names and a widening, counts as a sign of several classes.
 """
 
 from __future__ import annotations
@@ -13,9 +17,9 @@ from __future__ import annotations
 import importlib.util
 import inspect
 import sys
-from collections import deque
+from collections import Counter, deque
 from dataclasses import dataclass
-from typing import Any, cast, get_args, get_origin
+from typing import Any, NamedTuple, cast, get_args, get_origin
 
 from ringcast.errors import CodecError
 
@@ -25,7 +29,7 @@ from .outdated import short_name
 from .recasting import BY_NAME, all_fields
 from .records import RECORD_CODES, kind_of
 from .type_comparison import alternatives_of, field_annotations, is_typed_dict, item_annotations
-from .type_stamp import has_fields_of, name_in_stamps
+from .type_stamp import had_other_type, has_fields_of, name_in_stamps
 
 _CONTAINERS: tuple[type, ...] = (dict, list, tuple, set, frozenset, deque)
 
@@ -35,6 +39,18 @@ class _Orphan:
     name: str
     code: int
     content: Any
+
+
+class _Place(NamedTuple):
+    """The declaration that applies to a part of a value.
+
+    Attributes:
+        fields: The texts that may stand for its field in the stored stamp. None if it is that of the whole value.
+        annotation: All of its present annotation.
+    """
+
+    fields: list[str] | None
+    annotation: Any
 
 
 def as_orphan(code: int, parts: Any, error: CodecError) -> object:
@@ -55,8 +71,8 @@ def heirs_in(value: object, annotation: Any, stamp: bytes, *, is_by_fields: bool
     if is_by_fields and value.__class__ is dict:
         search.visit_fields(annotation, all_fields(value))
     else:
-        search.visit(value, annotation)
-    return {name: heir for name, heir in search.heirs.items() if heir is not None}
+        search.visit(value, annotation, _Place(None, annotation))
+    return search.certain_heirs()
 
 
 class _HeirSearch:
@@ -65,13 +81,27 @@ class _HeirSearch:
     def __init__(self, stamp: bytes, declared: Any) -> None:
         self._stamp = stamp
         self._declared = declared
-        self.heirs: dict[str, type | None] = {}
+        self._heirs: dict[str, type | None] = {}
         """None for a class whose records do not all have the same heir."""
+        self._renamed: dict[tuple[str, ...], _Place] = {}
+        """The places of the orphans whose heirs have other names, by the stored name and the place's fields."""
 
-    def visit(self, value: Any, annotation: Any) -> None:
+    def certain_heirs(self) -> dict[str, type]:
+        """Return the heirs that were found, without those in which several classes may have merged."""
+        heirs = {name: heir for name, heir in self._heirs.items() if heir is not None}
+        counts = Counter(heirs.values())
+        former_names = {heir: short_name(name) for name, heir in heirs.items()}
+        merged = {
+            name
+            for (name, *_), place in self._renamed.items()
+            if had_other_type(self._stamp, place.fields, place.annotation, former_names)
+        }
+        return {name: heir for name, heir in heirs.items() if counts[heir] == 1 and name not in merged}
+
+    def visit(self, value: Any, annotation: Any, place: _Place) -> None:
         cls: type = value.__class__
         if cls is _Orphan:
-            self._visit_orphan(value, annotation)
+            self._visit_orphan(value, annotation, place)
         elif (kind := kind_of(cls)) is not None:
             self.visit_fields(cls, {name: getattr(value, name, None) for name in kind.names})
         elif issubclass(cls, _CONTAINERS):
@@ -81,21 +111,28 @@ class _HeirSearch:
                 self.visit_fields(container, value)
             else:
                 for item, declared, _ in item_annotations(value, container):
-                    self.visit(item, declared)
+                    self.visit(item, declared, place)
 
-    def visit_fields(self, cls: Any, fields: dict[str, Any]) -> None:
+    def visit_fields(self, cls: Any, fields: dict[str, Any], stored_name: str | None = None) -> None:
         kind = kind_of(cls)
         annotations = field_annotations(cls)
+        labels = [stored_name or name_in_stamps(cls), *([""] if cls is self._declared else [])]
         for name, value in fields.items():
             if kind is None or name in kind.names:  # Any other is only carried, and needs no class.
-                self.visit(value, annotations.get(name, Any))
+                annotation = annotations.get(name, Any)
+                key = list(kind.names).index(name) if kind is not None and kind.code is Code.NAMEDTUPLE else name
+                self.visit(value, annotation, _Place([f"{label}.{key}" for label in labels], annotation))
 
-    def _visit_orphan(self, orphan: _Orphan, annotation: Any) -> None:
+    def _visit_orphan(self, orphan: _Orphan, annotation: Any, place: _Place) -> None:
         heir = _only_record_class(annotation)
-        if heir is None or not self._may_inherit(heir, orphan) or self.heirs.setdefault(orphan.name, heir) is not heir:
-            self.heirs[orphan.name] = None
-        elif orphan.code in BY_NAME:
-            self.visit_fields(heir, all_fields(orphan.content))
+        if heir is None or not self._may_inherit(heir, orphan) or self._heirs.setdefault(orphan.name, heir) is not heir:
+            self._heirs[orphan.name] = None
+            return
+        stored_name = short_name(orphan.name)
+        if stored_name != name_in_stamps(heir):
+            self._renamed[orphan.name, *(place.fields or [])] = place
+        if orphan.code in BY_NAME:
+            self.visit_fields(heir, all_fields(orphan.content), stored_name)
         elif orphan.code == Code.NAMEDTUPLE:
             self.visit_fields(heir, dict(zip(vars(heir).get("_fields", ()), orphan.content[0], strict=False)))
 

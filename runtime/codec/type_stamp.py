@@ -158,13 +158,7 @@ class TypeStamp:
     @functools.cached_property
     def _narrower_entries(self) -> frozenset[bytes]:
         """The entries that today's unions had if they were widened: from one type, or by one."""
-        entries: set[bytes] = set()
-        for what, texts in self._declarations:
-            if 1 < len(texts) <= _WIDENED_MAX:
-                for text in texts:
-                    entries.add(_entry(what, [text]))
-                    entries.add(_entry(what, [other for other in texts if other != text]))
-        return frozenset(entries)
+        return frozenset(entry for what, texts in self._declarations for entry in _narrower(what, texts))
 
     def require_no_renaming(
         self, doubts: list[Doubt], stored: bytes | None, history: FieldHistory, *, can_migrate: bool = True
@@ -314,6 +308,29 @@ def has_fields_of(stored: bytes, label: str, names: Iterable[str]) -> bool:
     return any(_hash(f"{label}.{name}", _WHAT_BYTES) in declared for name in names)
 
 
+def had_other_type(stored: bytes, fields: list[str] | None, annotation: Any, former_names: Mapping[type, str]) -> bool:
+    """Return whether a stamp shows that a declaration has changed by more than a widening and the names of classes.
+
+    Args:
+        stored: The stamp.
+        fields: The texts that may stand for the declaring field in it. None means the annotation of the whole value.
+        annotation: The present one.
+        former_names: What the stamp's writer has called the classes that were renamed since.
+    """
+    texts = _alternatives(annotation, former_names=former_names)
+    stamped = [what for what in fields or [_WHOLE] if _hash(what, _WHAT_BYTES) in _declared_in(stored)]
+    same = {entry for what in stamped for entry in (_entry(what, texts), *_narrower(what, texts))}
+    return bool(stamped) and same.isdisjoint(_split(stored))
+
+
+def _narrower(what: str, alternatives: list[str]) -> Iterator[bytes]:
+    """Yield the entries that a union had if it was widened: from one type, or by one."""
+    if 1 < len(alternatives) <= _WIDENED_MAX:
+        for text in alternatives:
+            yield _entry(what, [text])
+            yield _entry(what, [other for other in alternatives if other != text])
+
+
 def _entry(what: str, alternatives: list[str]) -> bytes:
     return _hash(what, _WHAT_BYTES) + _hash("|".join(alternatives), _HOW_BYTES)
 
@@ -360,11 +377,13 @@ def name_in_stamps(cls: type) -> str:
     return short_name(given_names.get(cls, cls.__name__))
 
 
-def _alternatives(annotation: Any, outer: tuple[Any, ...] = ()) -> list[str]:
+def _alternatives(
+    annotation: Any, outer: tuple[Any, ...] = (), *, former_names: Mapping[type, str] | None = None
+) -> list[str]:
     """Return texts for an annotation that are the same for all its spellings, and in every version of Python.
 
     `outer` are the annotations around it. An alias is not described again within itself, because the text would grow
-    exponentially.
+    exponentially. A class in `former_names` is described by the name that it has there.
     """
     if len(outer) == _LEVELS_MAX or any(annotation is one for one in outer):
         return []
@@ -376,8 +395,9 @@ def _alternatives(annotation: Any, outer: tuple[Any, ...] = ()) -> list[str]:
             if origin is Literal:
                 texts.update(map(repr, get_args(alternative)))
             else:
-                arguments = ",".join("|".join(_alternatives(one, outer)) for one in get_args(alternative))
-                texts.add(f"{name_in_stamps(origin) if isinstance(origin, type) else ''}[{arguments}]")
+                arguments = [_alternatives(one, outer, former_names=former_names) for one in get_args(alternative)]
+                name = (former_names or {}).get(origin, name_in_stamps(origin)) if isinstance(origin, type) else ""
+                texts.add(f"{name}[{','.join(map('|'.join, arguments))}]")
     return sorted(texts)
 
 

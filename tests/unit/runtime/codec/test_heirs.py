@@ -105,7 +105,20 @@ async def test_records_and_enums_load_after_their_module_has_moved() -> None:
 
 SUBCLASS = "@dataclass(frozen=True)\nclass {}({}): pass\n"
 LINE = line() + order("Line", "Line(9)")
+TWO = line() + line("Fee")
 AMBIGUOUS = {
+    "a union that has become one class": (
+        TWO + order("list[Line | Fee]", "[Line(5), Fee(7)]"),
+        line("Item") + order("list[Item]"),
+    ),
+    "such a union with records of one member": (
+        TWO + order("list[Line | Fee]", "[Fee(7)]"),
+        line("Item") + order("list[Item]"),
+    ),
+    "two classes that have become one": (
+        TWO + order("tuple[Line, Fee]", "(Line(5), Fee(7))"),
+        line("Item") + order("tuple[Item, Item]"),
+    ),
     "two classes": (LINE, line("Item") + line("Fee") + order("Item | Fee")),
     "any class": (LINE, line("Item") + order("Item | Any")),
     "a subclass": (LINE, line("Item") + SUBCLASS.format("Gift", "Item") + order("Item")),
@@ -125,3 +138,10 @@ async def test_a_record_that_may_have_meant_another_class_is_refused(change: str
 async def test_a_class_whose_module_is_only_not_imported_is_not_gone() -> None:
     before = {"tabnanny": line(), "shop": "from tabnanny import Line\n" + order("Line", "Line(9)")}
     assert await read_by(before, {"shop": LINE}) == {"needs @named"}
+
+
+@simulated
+async def test_two_classes_may_be_renamed_at_once_while_their_place_is_widened() -> None:
+    before = TWO + order("tuple[Line, Fee]", "(Line(5), Fee(7))")
+    after = line("Item") + line("Charge") + order("tuple[Item, Charge] | str")
+    assert await read_by({"shop": before}, {"shop": after}) == {"Kept(part=(Item(cents=5), Charge(cents=7)))"}
