@@ -37,7 +37,7 @@ class TypeConversion:
 
     def converted(self, value: Any, annotation: Any, by: Declarations = (None,)) -> Any:
         """Return a value that fits an annotation as far as it can, or the same object if nothing is converted."""
-        alternatives = list(alternatives_of(annotation))
+        alternatives = list(alternatives_of(annotation, fills_aliases=True))
         fitting = [one for one in alternatives if self._comparison.may_be(value, one)]
         if not fitting and self._has_changed(by):
             options = [(one, new) for one in alternatives if (new := _as_type(value, one)) is not None]

@@ -38,10 +38,11 @@ class ResultStamp:
     def __init__(self, function: Callable[..., Any] | None) -> None:
         """Describe a handler's function. None stands for unknown code."""
         self._annotation = Any if function is None or is_built_in(function) else result_annotation(function)
-        self.digest = 0
+        self.digest = self._former_digest = 0
         if self._annotation is not Any:
-            digest = hashlib.blake2b(TypeStamp(self._annotation).packed, digest_size=_DIGEST_BYTES).digest()
-            self.digest = _LOWEST_DIGEST + int.from_bytes(digest)
+            stamp = TypeStamp(self._annotation)
+            self.digest = _digest_of(stamp.packed)
+            self._former_digest = _digest_of(stamp.packed_without_alias_arguments)
 
     @staticmethod
     @functools.lru_cache(maxsize=1024)
@@ -55,7 +56,7 @@ class ResultStamp:
         Raises:
             CodecError: If it does not fit that type, and cannot be converted. The message names the `call`.
         """
-        if stored in (0, self.digest) or not self.digest:
+        if stored in (0, self.digest, self._former_digest) or not self.digest:
             return result
         comparison = TypeComparison()
         with contextlib.suppress(Exception):  # Annotations and attributes can run any code.
@@ -66,6 +67,10 @@ class ResultStamp:
                 "changed since it was saved. To read it, let the annotation name both types"
             )
         return result
+
+
+def _digest_of(stamp: bytes) -> int:
+    return _LOWEST_DIGEST + int.from_bytes(hashlib.blake2b(stamp, digest_size=_DIGEST_BYTES).digest())
 
 
 def result_annotation(function: Callable[..., Any]) -> Any:

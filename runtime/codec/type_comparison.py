@@ -1,7 +1,7 @@
 """Compares values with the types that the code declares for them.
 
 Only a clear difference is reported. An annotation is judged if it names a class whose instances can be stored. Any
-other may not mean `isinstance`: an actor's class stands for its ref, and pydantic's ``EmailStr`` for a string.
+other may not mean `isinstance`: an actor's class stands for its ref, and pydantic's ``ImportString`` for anything.
 Descriptions name types and fields, and never a stored value.
 """
 
@@ -13,9 +13,10 @@ from collections import Counter, OrderedDict, abc, defaultdict, deque
 from collections.abc import Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from pathlib import Path, PurePath
 from types import NoneType
-from typing import Annotated, Any, Literal, NamedTuple, Union, cast, get_args, get_origin
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, Unpack, cast, get_args, get_origin
 from uuid import UUID
 
 from ...actors.actor import Actor
@@ -40,6 +41,16 @@ _ACCEPTED: dict[type, tuple[type, ...]] = {
 
 _OTHER_COLLECTIONS: tuple[type, ...] = (abc.Iterable, abc.Collection, abc.MutableSet)
 _OTHER_MAPPINGS: tuple[type, ...] = (Counter, OrderedDict, defaultdict)
+
+_VALIDATED_AS: dict[str, tuple[type, ...]] = {
+    "EmailStr": (str,),
+    "IPvAnyAddress": (IPv4Address, IPv6Address),
+    "IPvAnyInterface": (IPv4Interface, IPv6Interface),
+    "IPvAnyNetwork": (IPv4Network, IPv6Network),
+    **dict.fromkeys(("FutureDate", "PastDate"), (date,)),
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "FutureDatetime", "PastDatetime"), (datetime,)),
+}
+"""The names of pydantic's classes that have no instances, each with the classes of the values that it stands for."""
 
 FieldOfClass = tuple[type, str]
 """A record class or a `TypedDict`, and the name of one of its fields."""
@@ -76,12 +87,14 @@ class TypeComparison:
         cls: type = value.__class__
         if cls is annotation and cls in _SCALARS:
             return
-        alternatives = list(alternatives_of(annotation))
+        alternatives = list(alternatives_of(annotation, fills_aliases=self._judges_all))
         fitting = [one for one in alternatives if self.may_be(value, one)]
         if not fitting:
             declared = " | ".join(map(_name_of, alternatives))
             is_literal = any(get_origin(one) is Literal and cls in map(type, get_args(one)) for one in alternatives)
             stored = f"another {_name_of(cls)}" if is_literal else _name_of(cls)
+            if cls is tuple and any(get_origin(one) is tuple for one in alternatives):
+                stored = "a tuple of another length"
             yield TypeDifference(f"{path} is stored as {stored}, but declared as {declared}", by)
         elif cls not in _SCALARS:
             # In a union such as `list[int] | list[str]`, the closest alternative counts.
@@ -90,9 +103,13 @@ class TypeComparison:
     def _inner_differences(self, value: Any, annotation: Any, path: str, by: Declarations) -> Iterator[TypeDifference]:
         cls: type = value.__class__
         if kind_of(cls) is not None:
+            is_generic = self._judges_all and get_origin(annotation) is cls
             for name, declared in self.annotations_of(cls).items():
                 if hasattr(value, name):
-                    yield from self._differences(getattr(value, name), declared, f"{path}.{name}", ((cls, name),))
+                    filled = _filled(declared, annotation) if is_generic else declared
+                    # The annotation that gives the type arguments applies to the fields that use them.
+                    field_by = ((cls, name),) if filled is declared else (*by, (cls, name))
+                    yield from self._differences(getattr(value, name), filled, f"{path}.{name}", field_by)
         elif is_typed_dict(annotation):
             # A dict has no class of its own, so the annotation that has made it a `TypedDict` applies as well.
             for name, declared in self.annotations_of(annotation).items():
@@ -120,20 +137,36 @@ class TypeComparison:
         return self._annotations[cls]
 
 
-def alternatives_of(annotation: Any) -> Iterator[Any]:
-    """Yield the members of a union, or else the annotation itself, without aliases and metadata."""
+def alternatives_of(annotation: Any, *, fills_aliases: bool = False) -> Iterator[Any]:
+    """Yield the members of a union, or else the annotation itself, without aliases and metadata.
+
+    The arguments of a generic alias replace its type variables only with `fills_aliases`. Stored stamps lack them.
+    """
     origin = get_origin(annotation)
     if origin is Union:
         for member in get_args(annotation):
-            yield from alternatives_of(member)
+            yield from alternatives_of(member, fills_aliases=fills_aliases)
     elif origin is Annotated:
-        yield from alternatives_of(get_args(annotation)[0])
+        yield from alternatives_of(get_args(annotation)[0], fills_aliases=fills_aliases)
     elif hasattr(annotation, "__supertype__"):  # a `NewType`
-        yield from alternatives_of(annotation.__supertype__)
+        yield from alternatives_of(annotation.__supertype__, fills_aliases=fills_aliases)
     elif hasattr(annotation, "__value__"):  # a `type` statement
-        yield from alternatives_of(annotation.__value__)
+        meant = _filled(annotation.__value__, annotation) if fills_aliases else annotation.__value__
+        yield from alternatives_of(meant, fills_aliases=fills_aliases)
     else:
         yield NoneType if annotation is None else annotation
+
+
+def _filled(hint: Any, generic: Any) -> Any:
+    """Return a hint with the type arguments of `generic`, such as ``Box[int]``, or the same object if it uses none."""
+    parameters = getattr(get_origin(generic), "__parameters__", ())
+    if not parameters or not all(isinstance(one, TypeVar) for one in parameters):
+        return hint
+    arguments = dict(zip(parameters, get_args(generic), strict=False))
+    if isinstance(hint, TypeVar):
+        return arguments.get(hint, hint)
+    used = getattr(hint, "__parameters__", ()) if get_origin(hint) is not None else ()
+    return hint[tuple(arguments[one] for one in used)] if used and arguments.keys() >= set(used) else hint
 
 
 def item_annotations(value: Any, annotation: Any) -> Iterator[tuple[Any, Any, str]]:
@@ -147,7 +180,6 @@ def item_annotations(value: Any, annotation: Any) -> Iterator[tuple[Any, Any, st
             yield key, key_type, ".keys()[*]"
             yield item, item_type, "[*]"
     elif origin is tuple and arguments and arguments[-1] is not Ellipsis:
-        # `tuple[int]` is often written for a tuple of any length, so the length is not compared.
         for index, item in enumerate(value):
             yield item, arguments[index] if index < len(arguments) else Any, f"[{index}]"
     elif cls in _COLLECTIONS:
@@ -183,9 +215,20 @@ def _may_be_other(value: object, annotation: Any) -> bool:
         return not isinstance(value, datetime)  # It derives from `date`, but equals none.
     if cls is complex:
         return isinstance(value, complex | float | int)
-    if not isinstance(cls, type) or cls in _ACCEPTED or not _has_stored_instances(cls):
+    if get_origin(annotation) is tuple and isinstance(value, tuple):
+        return _length_of(annotation) in (None, len(cast("Any", value)))
+    if not isinstance(cls, type) or cls in _ACCEPTED:
         return True
-    return isinstance(value, cls)
+    if cls.__name__ in _VALIDATED_AS and cls.__module__.startswith("pydantic."):
+        return any(isinstance(value, one) and _may_be_other(value, one) for one in _VALIDATED_AS[cls.__name__])
+    return not _has_stored_instances(cls) or isinstance(value, cls)
+
+
+def _length_of(annotation: Any) -> int | None:
+    """Return the length that the annotation of a tuple demands. ``tuple[int]`` is often written for any length."""
+    arguments = get_args(annotation)
+    is_open = any(one is ... or get_origin(one) is Unpack or getattr(one, "__unpacked__", False) for one in arguments)
+    return len(arguments) if len(arguments) > 1 and not is_open else None
 
 
 def _has_stored_instances(cls: type[Any]) -> bool:
@@ -195,7 +238,8 @@ def _has_stored_instances(cls: type[Any]) -> bool:
     if derives(cls, "numpy", "ndarray") or issubclass(cls, BaseException):
         return True
     if adapter_of(cast("Any", cls)) is None:
-        return False
+        # A subclass of a scalar can be pickled, and a plain value lacks its methods.
+        return issubclass(cls, str | bytes | int | float) and kind_of(cls) is None and registered(cls) is None
     # Some of pydantic's classes only describe how to validate another type. They have no constructor.
     has_constructor = cast("object", cls.__init__) is not object.__init__ or issubclass(cls, str | int | bytes)
     return has_constructor or not hasattr(cls, "__get_pydantic_core_schema__")

@@ -60,6 +60,12 @@ _WIDENED_MAX = 8
 
 _WHOLE = "the value"
 
+_FILLED = "with alias arguments: "
+"""Starts the text of a declaration's second entry, which it has if it gives arguments to a generic alias.
+
+The first entry omits them, as it does in the stamps of 0.12. Otherwise such a declaration would look changed.
+"""
+
 _MIGRATE = "Restore the declaration, or raise `schema` and convert the value in `migrate`"
 
 
@@ -117,6 +123,12 @@ class TypeStamp:
         """The stored form."""
         return b"".join(sorted(self._entries))
 
+    @property
+    def packed_without_alias_arguments(self) -> bytes:
+        """The stored form in 0.12, which has no entries for the arguments of generic aliases."""
+        entries = {_entry(what, texts) for what, texts in self._declarations if not what.startswith(_FILLED)}
+        return b"".join(sorted(entries))
+
     @functools.cached_property
     def record_classes(self) -> frozenset[type]:
         """The record classes and typed dicts that a value may hold, with the subclasses that are imported."""
@@ -141,12 +153,13 @@ class TypeStamp:
         """What is declared, each with the sorted texts of its alternatives."""
         declarations = [(_collection(name), list[str]()) for name in self._collections]
         if self._covers_whole:
-            declarations.append((_WHOLE, _alternatives(self._annotation)))
-        declarations += [(what, _alternatives(annotation)) for what, annotation in self._parts.items()]
+            declarations += _described(_WHOLE, self._annotation)
+        for what, annotation in self._parts.items():
+            declarations += _described(what, annotation)
         for cls in self.record_classes:
             with contextlib.suppress(Exception):  # An annotation can run any code. Such a class is not compared.
                 for name, annotation in field_annotations(cls).items():
-                    declarations.append((self._type_of((cls, name)), _alternatives(annotation)))
+                    declarations += _described(self._type_of((cls, name)), annotation)
             for position, name in enumerate(_tuple_fields(cls)):
                 declarations.append((self._position_of(cls, name), [str(position)]))
         return declarations
@@ -232,7 +245,7 @@ class TypeStamp:
 
         def has_changed(declared_by: Declarations) -> bool:
             texts = (whole if field is None else self._type_of(field) for field in declared_by)
-            return any(_hash(text, _WHAT_BYTES) in changed for text in texts)
+            return any(_hash(start + text, _WHAT_BYTES) in changed for text in texts for start in ("", _FILLED))
 
         def misfit_in(value: object) -> str | None:
             differences = self._comparison.differences(value, annotation, name)
@@ -377,8 +390,21 @@ def name_in_stamps(cls: type) -> str:
     return short_name(given_names.get(cls, cls.__name__))
 
 
+def _described(what: str, annotation: Any) -> list[tuple[str, list[str]]]:
+    """Return the one or two entries of a declaration, before they are hashed."""
+    texts = _alternatives(annotation)
+    with contextlib.suppress(TypeError):  # An alias may reject its arguments.
+        if (filled := _alternatives(annotation, fills_aliases=True)) != texts:
+            return [(what, texts), (_FILLED + what, filled)]
+    return [(what, texts)]
+
+
 def _alternatives(
-    annotation: Any, outer: tuple[Any, ...] = (), *, former_names: Mapping[type, str] | None = None
+    annotation: Any,
+    outer: tuple[Any, ...] = (),
+    *,
+    former_names: Mapping[type, str] | None = None,
+    fills_aliases: bool = False,
 ) -> list[str]:
     """Return texts for an annotation that are the same for all its spellings, and in every version of Python.
 
@@ -387,15 +413,20 @@ def _alternatives(
     """
     if len(outer) == _LEVELS_MAX or any(annotation is one for one in outer):
         return []
+    if fills_aliases and get_origin(annotation) is not None and annotation in outer:  # Filling makes new objects.
+        return []
     outer += (annotation,)
     texts: set[str] = set()
     with contextlib.suppress(NameError):  # An alias names something that exists only for type checkers.
-        for alternative in alternatives_of(annotation):
+        for alternative in alternatives_of(annotation, fills_aliases=fills_aliases):
             origin = get_origin(alternative) or alternative
             if origin is Literal:
                 texts.update(map(repr, get_args(alternative)))
             else:
-                arguments = [_alternatives(one, outer, former_names=former_names) for one in get_args(alternative)]
+                arguments = [
+                    _alternatives(one, outer, former_names=former_names, fills_aliases=fills_aliases)
+                    for one in get_args(alternative)
+                ]
                 name = (former_names or {}).get(origin, name_in_stamps(origin)) if isinstance(origin, type) else ""
                 texts.add(f"{name}[{','.join(map('|'.join, arguments))}]")
     return sorted(texts)

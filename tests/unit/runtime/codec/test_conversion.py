@@ -26,6 +26,11 @@ from datetime import date, datetime
 from fractions import Fraction
 class Color(enum.StrEnum): RED = "red"
 class Level(enum.IntEnum): LOW = 0
+class Sku(str): pass
+@dataclass(frozen=True)
+class Box[T]: item: T; count: int = 0
+type Many[T] = list[T]
+type Tree[T] = T | list[Tree[T]]
 """
 
 CONVERTED = [
@@ -35,12 +40,31 @@ CONVERTED = [
     ("dict[str, int]", "{'red': 2}", "Counter[Color]", "Counter({<Color.RED: 'red'>: 2})"),
     ("str", "'red'", "typing.Literal[Color.RED]", "<Color.RED: 'red'>"),
     ("str", "'token'", "pydantic.SecretStr", "SecretStr('**********')"),
+    ("Many[str]", "['red']", "Many[Color]", "[<Color.RED: 'red'>]"),
     # These fit as they are.
+    ("Box[int]", "Box(1, 0.5)", "Box[int | str]", "Box(item=1, count=0.5)"),
+    ("Box[int]", "Box('sloppy')", "Box[int]", "Box(item='sloppy', count=0)"),
+    ("Many[int]", "['sloppy']", "Many[int] | str", "['sloppy']"),
+    ("Tree[int]", "[1, [2]]", "Tree[float]", "[1, [2]]"),
+    ("tuple[int, ...]", "(1, 2)", "tuple[int]", "(1, 2)"),
+    ("tuple[int, ...]", "(1,)", "tuple[int, *tuple[int, ...]]", "(1,)"),
+    ("str", "'a@example.com'", "pydantic.EmailStr", "'a@example.com'"),
+    ("date", "date(2030, 1, 2)", "pydantic.FutureDate", "datetime.date(2030, 1, 2)"),
+    ("Sku", "'sloppy'", "Sku", "'sloppy'"),
     ("str", "'2030'", "pydantic.ImportString", "'2030'"),
     ("list[int]", "[1]", "Iterable[int]", "[1]"),
     ("Counter[str]", "{'sloppy': 1}", "Counter[str] | int", "{'sloppy': 1}"),
 ]
 REFUSED = [
+    ("Box[str]", "Box('token')", "Box[int]"),
+    ("Many[str]", "['token']", "Many[int]"),
+    ("Tree[str]", "[['token']]", "Tree[int]"),
+    ("tuple[int, int]", "(1, 2)", "tuple[int, int, int]"),
+    ("str", "'token'", "pydantic.AwareDatetime"),
+    ("str", "'token'", "pydantic.FutureDate"),
+    ("str", "'token'", "pydantic.IPvAnyAddress"),
+    ("int", "1", "pydantic.EmailStr"),
+    ("str", "'token'", "Sku"),
     ("dict[str, int]", "{'token': 1}", "defaultdict[str, int]"),
     ("dict[str, str]", "{'a': 'token'}", "Counter[str]"),
     ("OrderedDict[str, str]", "OrderedDict(a='token')", "OrderedDict[str, int]"),

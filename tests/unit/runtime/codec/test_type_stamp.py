@@ -8,6 +8,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, TypedDict
 
+from ringcast.runtime.codec.result_stamp import ResultStamp
 from ringcast.runtime.codec.type_stamp import TypeStamp
 from ringcast.types import ActorKey, RunStatus
 
@@ -46,3 +47,14 @@ def test_a_stamp_that_was_stored_under_python_3_11_is_still_that_of_its_types() 
         "00cbd4f37c014401021905e7fa795e0d0bc0290c382e1b9a69471f71892254bc14a65c59a4b2b9715c2135d7be"
         "68c5380daf7434e8ff657656e0143b7e46c74461821dd1ae0d846847cb90b3962a2d3bc94aff970be7f7c0b1fe"
     )
+
+
+type Many[T] = list[T]
+
+
+def test_a_generic_alias_has_not_changed_since_0_12_which_omits_its_arguments() -> None:
+    def numbers() -> Many[int]:
+        return []
+
+    assert TypeStamp(Many[int]).fitted(["inexact"], bytes.fromhex("68c538b971"), "value") == ["inexact"]
+    assert ResultStamp(numbers).fitted(["inexact"], 31300355, "numbers") == ["inexact"]
