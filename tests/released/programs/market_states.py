@@ -68,9 +68,18 @@ card, state = records("Swapped", fax=("earlier",), email=("read",))
 
 
 class Swapped(Cards, DurableActor[state], name="market.Swapped"):
-    """One release has removed a field, and a later one adds another. 8f2bf431 takes that for a renaming."""
+    """One release has removed a field, and a later one adds another. 8f2bf431 takes that for a renaming.
+
+    A record that was saved in between loads, because its stamp lacks the field. The others are stored exactly like those
+    of `Renamed`, since 8f2bf431 keeps no history of fields, and so they are refused.
+    """
 
     listed, by_name = stored_list(card), stored_dict(str, card)
+
+    async def get_visited(self) -> list[dict[str, Any]]:
+        state = asdict(self.state)
+        [nested] = state.pop("cards")
+        return [state, nested, asdict(await self.by_name.get("ann"))]
 
 
 card, state = records("Renamed", fax=("earlier", "past"), telefax=("read",))
@@ -134,6 +143,7 @@ async def read(node: Node) -> None:
             same(await node.ref(cls, key).get(), expected, f"the records of {cls.__name__} {key!r}")
         for cls in (Swapped, Renamed):
             await is_refused(node.ref(cls, key).get(), f"{cls.__name__} {key!r}")
+    same(await node.ref(Swapped, "saved").get_visited(), [{"visits": 2, "email": ""}] * 3, "the saved records of Swapped")
 
     for count in REMINDERS:
         await becomes(lambda: node.read(node.ref(Stamped, count)), Bill(955 if count else 950), f"a state with {count} reminders")
