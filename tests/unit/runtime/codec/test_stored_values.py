@@ -69,7 +69,10 @@ def expected(cell: Cell, change: str, stored: Seen) -> Seen | str:
         if cell.kind == "enum":
             return Seen(cls, {"member": "migrated"})
         return Seen(cls, {"who": "ann", "cents" if change == "schema" else "amount": 25_000})
-    if change == "move" and cell.kind != "registered" and not (is_by_fields(cell) and cell.shape == "exact"):
+    is_only_declared_class = (
+        cell.shape == "exact" and cell.place not in CALLS and (has_fields(cell) or cell.kind == "enum")
+    )
+    if change == "move" and cell.kind != "registered" and not is_only_declared_class:
         return rf"@named\('stored_values_\w+:{cls}_{cell.kind}'\)"
     # A reply has no stamp, nor has an argument without an annotation. That of a box does not know what is in it.
     is_stamped = cell.place not in CALLS and cell.shape != "nested"
@@ -87,7 +90,7 @@ def expected(cell: Cell, change: str, stored: Seen) -> Seen | str:
         if cell.shape == "exact" and is_forwards:  # a state is stored without the name of its class
             return f"fit Deposit_{cell.kind} and Withdrawal_{cell.kind}"
         if cell.shape == "subclass":
-            return f"not a record like Deposit_{cell.kind}, but Refund"
+            return f"not a record like Deposit_{cell.kind}, but of the type Refund"
     return _with_other_fields(cell, change, stored, fields)
 
 
