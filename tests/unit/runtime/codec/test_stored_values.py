@@ -49,11 +49,6 @@ def has_fields(cell: Cell) -> bool:
     return cell.kind not in ("tuple", "enum", "registered")
 
 
-def is_by_fields(cell: Cell) -> bool:
-    """Return whether the old release stores a cell's value as its fields, as it does with the declared class."""
-    return cell.place not in CALLS and (cell.shape == "nested" or (cell.shape == "exact" and has_fields(cell)))
-
-
 def is_storable(cell: Cell, change: str | None) -> bool:
     """Return whether a release can store a cell's value. A state that is one record class takes no subclass."""
     is_widened = change in ("widen", "widen and use")
