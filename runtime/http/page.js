@@ -561,7 +561,7 @@ function timeline(run, isOnlyMatch) {
     run.status === "failed" && soft(["To retry it: ", command(`ringcast runs retry ${run.unique_id}`, "command")]),
     valueLine("Arguments", run.arguments),
     run.result !== "null" && valueLine("Result", run.result),
-    ...(run.approvals ?? []).map(one => el("p", {}, "The approval ", code(one.name), ...one.request == null ? [" waits for an answer."] : [" asks: ", code(one.request)])),
+    run.approvals?.map(one => el("p", {}, "The approval ", code(one.name), " asks: ", code(one.request ?? "…"))),
     run.steps.length && el("ol", {},
       el("li", { class: "soft axis" }, el("span", {}, "step"), el("span", {}, el("span", {}, "0"), el("span", {}, duration(end - run.began))),
         el("span", { class: "number" }, "took")),

@@ -194,7 +194,11 @@ async def _create_store(connection: Any, store: str) -> None:
     names = connection.qualified(_NAMES).split(", ")
     if not connection.store_schema.is_default:
         await drop_stand_ins(connection)
-    await create(connection, store, names, TABLES)
+        await create(connection, store, names, TABLES)
+        return
+    # The table of items comes with the others, because the role that first needs it may not be allowed to create one.
+    items = connection.qualified("ringcast_item")
+    await create(connection, store, [*names, items], TABLES + _ITEMS.format(table=items))
 
 
 async def _cannot_make(connection: Any, store: str, error: Exception) -> StoreError:

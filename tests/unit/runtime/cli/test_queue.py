@@ -83,7 +83,6 @@ async def test_deleting_needs_confirmation_and_is_audited(
     ringcast_node: Node, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("RINGCAST_AUDIT_LOG", str(log := tmp_path / "audit"))
-    monkeypatch.chdir(tmp_path)  # Other tests leave a secret for this project, which a command would try first.
     numbers = ringcast_node.queue("numbers", int, tries=1)
     await put_aside(numbers, 1)
     await numbers.put(2)

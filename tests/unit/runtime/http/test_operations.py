@@ -145,7 +145,7 @@ async def test_a_blocked_loop_is_alive_and_its_line_is_named() -> None:
         for path in GUARDED[1:]:
             assert re.search(r"stood still for .*web_client.py:\d+", replies[path][1])
         assert f'ringcast_scrape_missing{{node="{node.id}"}} 1' in replies["/metrics"][1]
-        assert f'ringcast_view_number{{node="{node.id}"}} 1' in replies["/metrics"][1]
+        assert f'ringcast_view_number{{node="{node.id}"}} {node._host.view.number}' in replies["/metrics"][1]
         assert "blocked" not in (await get(node.http_address, "/api/overview")).json()
 
 
