@@ -30,6 +30,8 @@ from .standing_actors import ActorCensus, expected_after_restart, missing_classe
 PIECE = 60 << 10
 """The bytes of an archive in one control request."""
 
+MODULES_SHOWN = 100
+
 POLL = 0.2
 RENEW_EVERY = 1.0
 """Seconds between the requests that keep the claims."""
@@ -127,6 +129,8 @@ class Rollout:
         self.has_switched = False
         self._inquiry = inquiry
         self._data_files = sorted(archive.data_files)
+        sent = (name for name, module in archive.modules.items() if module.source is not None)
+        self._top_modules = sorted({name.partition(".")[0] for name in sent})
         self._allow = list(allow)
         self._wait = wait
         self._job_wait = job_wait
@@ -261,7 +265,8 @@ class Rollout:
             )
 
     async def _rehearse(self, workers: list[SeenWorker]) -> None:
-        self._say(f"release {self.digest}: importing it on {counted(len(workers), 'worker')}")
+        code = listed(self._top_modules, MODULES_SHOWN)
+        self._say(f"release {self.digest} of {code}: importing it on {counted(len(workers), 'worker')}")
         failures = await asyncio.gather(*map(self._import_on, workers))
         if any(failures):
             raise RolloutStopped("\n".join(filter(None, failures)))
