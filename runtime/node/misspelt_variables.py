@@ -27,7 +27,7 @@ _DECLARED_DEVICE = re.compile(r"^gpu:|:.*=", re.IGNORECASE)
 _MEANT_INSTEAD = {"RINGCAST_SEED": "RINGCAST_DISCOVERY=seeds:HOST:PORT", "RINGCAST_DEVICE": "RINGCAST_DEVICES"}
 """Nobody sets these two for a node, so a similar name stands for something else."""
 
-_OWN_MEANING = frozenset({"RINGCAST_HOST"})
+_OWN_MEANING = frozenset({_PREFIX + "HOST"})
 """Near to a setting, but usually an application's own variable: here the address of a node."""
 
 _SIMILARITY_MIN = 0.8

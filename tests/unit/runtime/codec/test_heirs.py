@@ -143,5 +143,5 @@ async def test_a_class_whose_module_is_only_not_imported_is_not_gone() -> None:
 @simulated
 async def test_two_classes_may_be_renamed_at_once_while_their_place_is_widened() -> None:
     before = TWO + order("tuple[Line, Fee]", "(Line(5), Fee(7))")
-    after = line("Item") + line("Charge") + order("tuple[Item, Charge] | str")
-    assert await read_by({"shop": before}, {"shop": after}) == {"Kept(part=(Item(cents=5), Charge(cents=7)))"}
+    after = line("Item") + line("Surcharge") + order("tuple[Item, Surcharge] | str")
+    assert await read_by({"shop": before}, {"shop": after}) == {"Kept(part=(Item(cents=5), Surcharge(cents=7)))"}
