@@ -89,7 +89,7 @@ class Forecast(ReplacementGuard):
             for record in missing:
                 findings.reasons.setdefault(record.name, reason)
         findings.found.update(name for name, record in self._records.items() if self._is_found(record))
-        state = self._run.look_ahead
+        state = self._run.handover.look_ahead
         # This runs as the handler ends. Most uses of a result raise if it is None, so that says nothing.
         if state.guess is not None and isinstance(exception_of_task(), TypeError | ValueError):
             findings.doubts += [record.name for record in self._unreached_records() if record.call]

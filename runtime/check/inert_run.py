@@ -1,8 +1,8 @@
-"""Implementations of `ActorHost` and `RunHost` on which the real engine can replay a run, but cannot act.
+"""Subclasses of `ActorHost` and `RunHost` on which the real engine can replay a run, but cannot act.
 
 Before a step calls anything, the engine waits for the node's lease. This host never has one. No alarm rings, and no
 wait ends. What the engine records stays in memory, and a new outcome of a step is never confirmed as saved, so the
-handler never gets one. The protocols document each member.
+handler never gets one. The base classes document each member.
 """
 
 from __future__ import annotations
@@ -12,15 +12,16 @@ import random
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.clock import unix_time
 
 from ..activation.context.conditions import Condition, evaluate_condition
 from ..durable.rows.printable import printable
-from ..durable.workflows.history.records import StepRecord, StepStatus, StoredRun, step_id
+from ..durable.workflows.actor_host import ActorHost
+from ..durable.workflows.history.records import RunExtras, StepRecord, StepStatus, StoredRun
 from ..durable.workflows.history.unsaved_steps import UnsavedSteps
-from ..durable.workflows.lifecycle.cell_host import is_turn_method
+from ..durable.workflows.replay.run_host import RunHost
 from ..durable.workflows.steps.calls import StepCall
 from ..durable.workflows.steps.locks import RunLocks
 from ..durable.workflows.steps.workflow_api import WorkflowApi
@@ -34,15 +35,11 @@ if TYPE_CHECKING:
     from ...actors.turn import Turn
     from ..activation.messages.envelope import Envelope
     from ..durable.workflows.replay.execution import Execution
-    from ..durable.workflows.replay.run_host import Change, DeviationKind, ExecutionProgress, LookAheadState
+    from ..durable.workflows.replay.run_host import Change, DeviationKind, ExecutionHandover
     from .inert_actor import InertCell
     from .report import CheckProblem
 
 _JITTER = random.Random(0)
-
-
-def _unreachable() -> NoReturn:
-    raise AssertionError("only a step that executes needs this, and none does in a check")
 
 
 class InertWaits:
@@ -68,7 +65,7 @@ class InertWaits:
     expire = remove = call_at = cancel = _ignore
 
 
-class InertActorHost:
+class InertActorHost(ActorHost):
     """The `ActorHost` of one execution.
 
     Attributes:
@@ -91,12 +88,12 @@ class InertActorHost:
         self.waits = InertWaits()
         self.store: Any = cell.host.store
         self.alarms: Any = self.waits
-        self.name = cell.name
-        self.instance: object = cell.actor
-        self.node_id = cell.host.id
-        self.default_backoff = cell.actor_class.actor.options.supervision.backoff
         self.handler_error: Exception | None = None
-        self._cell = cell
+        self._cell: Any = cell  # It lacks all that only a step which executes would need.
+
+    @property
+    def node_id(self) -> str:
+        return str(self._cell.host.id)
 
     async def wait_for_lease(self) -> bool:
         never: asyncio.Future[bool] = self.loop.create_future()
@@ -110,7 +107,7 @@ class InertActorHost:
         """Call the handler with its carried variables, but without middleware, which may have effects."""
         carry = self._cell.host.carry
         invoke = self._call_handler if carry is None else carry.around(self._call_handler)
-        return invoke(cast("Any", self._cell), call)
+        return cast("Awaitable[Any]", invoke(self._cell, call))
 
     async def _call_handler(self, cell: object, call: Envelope, /) -> Any:
         assert call.message.function is not None
@@ -122,9 +119,6 @@ class InertActorHost:
 
     def now(self) -> float:
         return unix_time()
-
-    def is_turn_method(self, function: object) -> bool:
-        return is_turn_method(self._cell.actor_class.actor, self.instance, function)
 
     def error[ErrorT: CallError](self, kind: type[ErrorT], handler: Message, text: str, certainty: Certainty) -> ErrorT:
         return kind(text, certainty=certainty, actor=self.name, method=handler.name, node=self.node_id)
@@ -138,17 +132,8 @@ class InertActorHost:
     def wake(self) -> None:
         pass
 
-    def exclusive_turn(self) -> NoReturn:
-        _unreachable()
 
-    def begin_background_call(self, turn: object, task: object) -> NoReturn:
-        _unreachable()
-
-    def end_background_call(self, turn: object) -> NoReturn:
-        _unreachable()
-
-
-class InertRunHost:
+class InertRunHost(RunHost):
     """The `RunHost` of one execution.
 
     Attributes:
@@ -164,24 +149,30 @@ class InertRunHost:
     execution: Execution
     may_continue = True
     has_events = False
-    lock_releases = 0
     can_be_woken_by_child = False
 
-    def __init__(self, run: StoredRun, look_ahead: LookAheadState) -> None:
-        self.look_ahead = look_ahead
-        self.wants_restart = False
+    def __init__(self, run: StoredRun, handover: ExecutionHandover) -> None:
         self.id = run.id
         self.records = dict(run.records)
-        self.extras = run.extras
-        self.last_order = run.last_order
         self.unsaved_steps = UnsavedSteps()
         self.forces_replay = False
-        self.progress_before_replay: ExecutionProgress | None = None
+        self._handover = handover
+        self._extras = run.extras
+        self._last_order = run.last_order
+        self.wants_restart = False
         self.unsaved_count = 0
         self.has_ended = False
         self.error: BaseException | None = None
         self.blocked_reason: str | None = None
         self.deviations: list[tuple[DeviationKind, str]] = []
+
+    @property
+    def handover(self) -> ExecutionHandover:
+        return self._handover
+
+    @property
+    def extras(self) -> RunExtras:
+        return self._extras
 
     def save_soon(self, change: Change) -> None:
         self.save(change)
@@ -205,18 +196,15 @@ class InertRunHost:
         if not (record.is_open or record.is_internal):
             return
         if order is None:
-            self.last_order += 1
-            order = self.last_order
+            self._last_order += 1
+            order = self._last_order
         record = record.numbered(order)
         self.records[record.name] = record
         if not record.is_open:
             self.execution.outcome_saved(record)
 
     def stage_extras(self, *, need: str | None = None, **changes: Any) -> None:
-        self.extras = self.extras._replace(**changes)
-
-    def step_id(self, name: str) -> str:
-        return step_id(self.id, name, self.extras.round)
+        self._extras = self._extras._replace(**changes)
 
     def record_key(self, name: str) -> str:
         return self.step_id(name)
@@ -232,9 +220,6 @@ class InertRunHost:
         self.blocked_reason = reason
         self.execution.evict()
 
-    def restart_without_locks(self) -> None:
-        self.restart()
-
     def restart(self) -> None:
         self.wants_restart = True
 
@@ -243,24 +228,6 @@ class InertRunHost:
 
     def is_first_warning(self, topic: str) -> bool:
         return False
-
-    def began_waiting(self) -> None:
-        pass
-
-    def allow_move(self, turn: int) -> NoReturn:
-        _unreachable()
-
-    def release_streams(self) -> None:
-        pass
-
-    def feed(self) -> NoReturn:
-        _unreachable()
-
-    def emitted_items(self, step: str) -> NoReturn:
-        _unreachable()
-
-    def child_wakeup(self, record_key: str) -> NoReturn:
-        _unreachable()
 
 
 class InertWorkflowApi(WorkflowApi):

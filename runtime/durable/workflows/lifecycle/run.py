@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from ....activation.messages.envelope import Envelope
     from ..actor_host import ActorHost
     from ..replay.execution import Execution
-    from ..replay.run_host import ExecutionProgress, LookAheadState
+    from ..replay.run_host import ExecutionHandover
 
 
 @dataclass(slots=True, weakref_slot=True, eq=False)
@@ -38,9 +38,7 @@ class WorkflowRun:
         was_blocked: Whether the index listed it as blocked when it was loaded.
         is_forced: Whether a cancellation with ``force=True`` is saved, so that it is about to end.
         is_held: Whether it is queued, and is to get an execution as soon as it no longer is.
-        progress_before_replay: For ``cluster(replay=True)``: how far its previous execution had come.
-        look_ahead: What its executions have found out about new steps, if one has looked ahead.
-        lock_releases: How often it has released its locks in this activation, to end a possible deadlock.
+        handover: What its executions in this activation pass on to each other, if anything.
         ended_as: The status with which it is ending, once that is decided.
         unstored: If its result cannot be stored, the error that is stored in its place.
         extras: Further stored facts, such as its round and the features that a node needs to execute it.
@@ -62,9 +60,7 @@ class WorkflowRun:
     was_blocked: bool = False
     is_forced: bool = False
     is_held: bool = False
-    progress_before_replay: ExecutionProgress | None = None
-    look_ahead: LookAheadState | None = None
-    lock_releases: int = 0
+    handover: ExecutionHandover | None = None
     ended_as: str | None = None
     unstored: Exception | None = None
     job_call: bytes = b""

@@ -1,4 +1,4 @@
-"""`RunBinding`: implements `RunHost`, by binding the parts of an activation to one run."""
+"""`RunBinding`: the `RunHost` of a node, which binds the parts of an activation to one run."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast.errors import StoreError
 
-from ..history.records import step_id
-from ..replay.run_host import LookAheadState
+from ..replay.run_host import ExecutionHandover, RunHost
 from .rounds import begin_round_in_memory, stage_continuation
 
 if TYPE_CHECKING:
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from ..actor_host import ActorHost
     from ..history.event_feed import EventFeed
     from ..history.records import RunExtras, StepRecord
-    from ..replay.run_host import Change, DeviationKind, ExecutionProgress
+    from ..replay.run_host import Change
     from .finisher import RunFinisher
     from .history_writer import HistoryWriter
     from .node_services import NodeServices
@@ -58,10 +57,10 @@ class BoundRunner(Protocol):
         ...
 
 
-class RunBinding:
-    """One run, as one execution of it sees it."""
+class RunBinding(RunHost):
+    """One run, as one execution of it sees it. The base class documents each member."""
 
-    __slots__ = ("_run", "_runner", "forces_replay", "id", "records", "unsaved_steps")
+    __slots__ = ("_run", "_runner")
 
     def __init__(self, runner: BoundRunner, run: WorkflowRun) -> None:
         self._runner = runner
@@ -72,24 +71,13 @@ class RunBinding:
         self.forces_replay = runner.node.replays
 
     @property
-    def progress_before_replay(self) -> ExecutionProgress | None:
-        """For ``cluster(replay=True)``: how far the previous execution had come."""
-        return self._run.progress_before_replay
-
-    @progress_before_replay.setter
-    def progress_before_replay(self, progress: ExecutionProgress | None) -> None:
-        self._run.progress_before_replay = progress
-
-    @property
-    def look_ahead(self) -> LookAheadState:
-        """What the run's executions in this activation have found out about new steps."""
-        if self._run.look_ahead is None:
-            self._run.look_ahead = LookAheadState()
-        return self._run.look_ahead
+    def handover(self) -> ExecutionHandover:
+        if self._run.handover is None:
+            self._run.handover = ExecutionHandover()
+        return self._run.handover
 
     @property
     def may_continue(self) -> bool:
-        """Whether the handler may get further outcomes and start further steps in this activation."""
         life = self._runner.cell.life
         if life.is_serving:
             return True
@@ -98,7 +86,6 @@ class RunBinding:
         return life.is_graceful and self._runner.callers.would_lose_run(self._run)
 
     def allow_move(self, turn: int) -> None:
-        """Let a move that waits for the step with this turn number happen now, before the run takes its next step."""
         cell = self._runner.cell
         lingering = cell.host.lingering
         # A run with such a caller would continue in the retiring actor, which would meanwhile answer nobody.
@@ -109,89 +96,64 @@ class RunBinding:
 
     @property
     def last_order(self) -> int:
-        """The highest number that any record has been given."""
         return self._run.last_order
 
     def save_soon(self, change: Change) -> None:
-        """Have a change saved after all earlier ones."""
         self._runner.writer.save_soon(change, self._run)
 
     def save(self, change: Change) -> asyncio.Future[None]:
-        """Have a change saved after all earlier ones, and return a future for the write."""
         return self._runner.writer.save(change, self._run)
 
     def stage_record(self, record: StepRecord, order: float | None = None) -> None:
-        """Add a record to the open transaction, at the place `order` or else at the end of the history."""
         self._runner.table.stage_record(self._run, record, order)
 
     @property
     def extras(self) -> RunExtras:
-        """The run's extras as of the last write."""
         return self._run.extras
 
     def stage_extras(self, *, need: str | None = None, **changes: Any) -> None:
-        """Change fields of the run's extras in the open transaction."""
         self._runner.table.stage_extras(self._run, need=need, **changes)
 
-    def step_id(self, name: str) -> str:
-        """Return the id of the step with this name, in the run's present round."""
-        return step_id(self.id, name, self._run.extras.round)
-
     def record_key(self, name: str) -> str:
-        """Return the key in the actor's row of the record with this name."""
         return self._runner.table.record_key(self._run, name)
 
     # ---- emitted events ----
 
     @property
     def has_events(self) -> bool:
-        """Whether the run has emitted anything, or is followed."""
         return self._run.feed is not None or self._run.metadata.events > 0
 
     def feed(self) -> EventFeed:
-        """Return the feed that takes what its steps emit."""
         return self._run.open_feed(self._runner.actor)
 
     def emitted_items(self, step: str) -> list[bytes]:
-        """Return the encoded items that the latest try of a step has emitted."""
         feed = self._run.feed
         return [] if feed is None or feed.log is None else feed.log.items_of(step)
 
     def release_streams(self) -> None:
-        """End the streams of followers that would only keep the activation from ending."""
         self._runner.release_streams()
 
     # ---- child workflows ----
 
     @property
     def can_be_woken_by_child(self) -> bool:
-        """Whether a child on any node could activate this run's actor."""
         return self._runner.node.parents.can_wake(self._runner.cell)
 
     def child_wakeup(self, record_key: str) -> AbstractContextManager[asyncio.Future[None]]:
-        """Return a block that gives a future for the next wake-up from the child of a step."""
         return self._runner.node.parents.listening(record_key)
 
     # ---- what the execution reports ----
 
     def began_waiting(self) -> None:
-        """Have the activation check soon whether its runs are idle."""
         self._runner.wakeups.run_began_waiting()
 
     def finish(self, result: Any, error: BaseException | None) -> None:
-        """End the run with what its handler has returned or raised."""
         self._runner.finisher.finish(self._run, result, error)
 
     def block(self, reason: str) -> None:
-        """Evict the execution and leave the run as it is stored."""
         self._runner.block(self._run, reason)
 
     def continue_as_new(self, call: bytes, delivered_until: float, *, is_cancellation_pending: bool) -> None:
-        """Replace the run's call and empty its history in one write, and then give it a new execution.
-
-        `call` is the new call, encoded. A cancellation carries over if it lies behind the place `delivered_until` in
-        the old history, or if `is_cancellation_pending` says that the handler had yet to get its `RunCancelled`.
-        """
         runner = self._runner
         run = self._run
         kept_from = run.extras.kept_from_event
@@ -218,25 +180,10 @@ class RunBinding:
         else:
             save()
 
-    @property
-    def lock_releases(self) -> int:
-        """How often `restart_without_locks` was called in this activation."""
-        return self._run.lock_releases
-
-    def restart_without_locks(self) -> None:
-        """Restart a run whose execution was evicted to end a possible deadlock."""
-        self._run.lock_releases += 1
-        self.restart()
-
     def restart(self) -> None:
-        """Start a new execution from the stored history."""
         self._runner.restart(self._run)
 
-    def report_deviation(self, kind: DeviationKind, step: str) -> None:
-        """Do nothing, because the engine's entry in the log is all that a node needs."""
-
     def is_first_warning(self, topic: str) -> bool:
-        """Return True only the first time that this node is asked about a topic, for the actor's class."""
         warned = self._runner.node.warned
         warning = (self._runner.cell.actor_class.name, topic)
         is_first = warning not in warned

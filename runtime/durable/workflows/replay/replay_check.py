@@ -19,8 +19,8 @@ def force_replay(execution: Execution) -> bool:
         Whether the execution was evicted, either for that replay or because its run has failed the check.
     """
     run = execution.run
-    before = run.progress_before_replay
-    run.progress_before_replay = None
+    before = run.handover.progress_before_replay
+    run.handover.progress_before_replay = None
     progress = ExecutionProgress(frozenset(execution.reached), run.last_order)
 
     has_same_history = before is not None and before.last_order == progress.last_order
@@ -33,7 +33,7 @@ def force_replay(execution: Execution) -> bool:
     # Without a new outcome, a further replay would show nothing new, and the run would never get on.
     if not execution.has_saved_outcome or not _can_evict_without_loss(execution):
         return False
-    run.progress_before_replay = progress
+    run.handover.progress_before_replay = progress
     execution.evict()
     run.restart()
     return True

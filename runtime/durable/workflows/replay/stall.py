@@ -19,7 +19,10 @@ from __future__ import annotations
 
 import enum
 import math
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple
+
+if TYPE_CHECKING:
+    from .stalled_replay import StalledReplay
 
 REPLAY_TIMEOUT = 5.0
 """Seconds that a replay waits for a task which awaits something outside the workflow, such as a thread."""
@@ -65,99 +68,6 @@ class StallDecision(NamedTuple):
     until: float | None = None
 
 
-class Situation(Protocol):
-    """What is known about a stalled replay. Some answers take a scan of all tasks, so the rules ask only as needed.
-
-    The *missing outcome* is the next one in the history, and its *own task* is the task that had recorded it. A *new
-    step* has been reached, has no record of its own, and waits to start.
-    """
-
-    @property
-    def has_new_steps(self) -> bool:
-        """Whether any task waits to start a new step."""
-        ...
-
-    @property
-    def has_unreached_later_step(self) -> bool:
-        """Whether the history has a step after the missing outcome that this replay has not reached either."""
-        ...
-
-    @property
-    def has_later_step(self) -> bool:
-        """Whether the history has any step after the missing outcome."""
-        ...
-
-    @property
-    def has_later_cancellation(self) -> bool:
-        """Whether the run was cancelled after the missing outcome."""
-        ...
-
-    @property
-    def was_abandoned(self) -> bool:
-        """Whether the missing outcome is that of a step which the handler had cancelled."""
-        ...
-
-    @property
-    def own_task_has_new_step(self) -> bool:
-        """Whether the own task waits to start a new step."""
-        ...
-
-    @property
-    def own_task_runs_inserted_step(self) -> bool:
-        """Whether the own task is executing an inserted step."""
-        ...
-
-    @property
-    def own_task_has_moved_on(self) -> bool:
-        """Whether the own task already waits for a later outcome."""
-        ...
-
-    @property
-    def has_inserted_steps(self) -> bool:
-        """Whether any inserted step has started and not ended."""
-        ...
-
-    @property
-    def runs_inserted_step(self) -> bool:
-        """Whether one of those is executing, as opposed to waiting for a time, a condition or a child."""
-        ...
-
-    @property
-    def keeps_anything_waiting(self) -> bool:
-        """Whether a step, a later outcome or a timer that is due is held back by the stall."""
-        ...
-
-    @property
-    def has_new_sleep(self) -> bool:
-        """Whether a task is in an `asyncio.sleep` that has no record."""
-        ...
-
-    @property
-    def has_outside_wait(self) -> bool:
-        """Whether a task may be waiting for something other than the workflow's steps, tasks and timers."""
-        ...
-
-    @property
-    def has_matching_timer(self) -> bool:
-        """Whether the missing outcome is a timer, and the code has set one like it under another name."""
-        ...
-
-    @property
-    def was_skipped_before(self) -> bool:
-        """Whether the run has passed the missing outcome by already, before its handler was made strict."""
-        ...
-
-    @property
-    def seconds_needed(self) -> float:
-        """How long unchanged code may need to reach the missing outcome, going by its sleeps and recorded times."""
-        ...
-
-    @property
-    def has_changed_timeout(self) -> bool:
-        """Whether the missing outcome is a timeout, and the code has set another timeout in its place."""
-        ...
-
-
 class StallRules:
     """Decides about the stalls of one execution, and remembers how long they have lasted."""
 
@@ -178,7 +88,7 @@ class StallRules:
         """Return whether the present stall has lasted for more than `STALL_MAX`."""
         return now > self._stalled_at + STALL_MAX
 
-    def decide(self, situation: Situation, now: float) -> StallDecision:
+    def decide(self, situation: StalledReplay, now: float) -> StallDecision:
         """Return what a replay that is stalled at the monotonic time `now` does next."""
         self._stalled_at = min(self._stalled_at, now)
         self._first_stalled_at = min(self._first_stalled_at, now)
@@ -214,7 +124,7 @@ class StallRules:
                 self._has_given_up_waiting = True
         return StallDecision(StallState.SKIPPING)
 
-    def _choose_insertion(self, situation: Situation, now: float) -> StallState | None:
+    def _choose_insertion(self, situation: StalledReplay, now: float) -> StallState | None:
         """Return which new steps are to start ahead of the missing outcome, or None if none are."""
         if not situation.has_new_steps or now >= self._stalled_at + STALL_MAX:
             return None
@@ -236,7 +146,7 @@ class StallRules:
             return None  # its task may have been cancelled one step sooner this time, and will never reach it
         return StallState.INSERTING_ALL_STEPS
 
-    def _choose_wait(self, situation: Situation) -> tuple[StallState, float]:
+    def _choose_wait(self, situation: StalledReplay) -> tuple[StallState, float]:
         """Return what the replay would wait for, and for how many seconds from the beginning of the stall."""
         if situation.has_inserted_steps:
             return StallState.AWAITING_INSERTED_STEPS, STALL_MAX
@@ -253,7 +163,7 @@ class StrictStallRules(StallRules):
 
     __slots__ = ()
 
-    def decide(self, situation: Situation, now: float) -> StallDecision:
+    def decide(self, situation: StalledReplay, now: float) -> StallDecision:
         """Return what a replay that is stalled at the monotonic time `now` does next."""
         self._stalled_at = min(self._stalled_at, now)
         if situation.has_matching_timer:
@@ -273,7 +183,7 @@ class StrictStallRules(StallRules):
         return StallDecision(StallState.SKIPPING if situation.was_skipped_before else StallState.BLOCKED)
 
 
-def _may_be_in_the_past(situation: Situation) -> bool:
+def _may_be_in_the_past(situation: StalledReplay) -> bool:
     """Return whether the new steps may lie before the missing outcome.
 
     They do not if the missing step was removed and they are simply the next ones. That is assumed if the history ends

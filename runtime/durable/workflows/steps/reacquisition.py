@@ -108,13 +108,14 @@ class Reacquisition:
             is_replaceable = not (execution.is_shutting_down or execution.scheduler.runs_inserted_step)
             if not task.done() and self._holds_up_others and is_replaceable:
                 execution.evict()
-                execution.run.restart_without_locks()
+                execution.run.handover.lock_releases += 1
+                execution.run.restart()
                 raise asyncio.CancelledError
 
     def _backoff(self) -> float:
         """Return seconds that double with each release, so that a run also outlasts long holders of the lock."""
         execution = self._execution
-        return RELEASE_AFTER * 2.0**execution.run.lock_releases * execution.actor.rng.uniform(1, 2)
+        return RELEASE_AFTER * 2.0**execution.run.handover.lock_releases * execution.actor.rng.uniform(1, 2)
 
     @property
     def _holds_up_others(self) -> bool:
@@ -139,7 +140,7 @@ class Reacquisition:
         execution = self._execution
         timer = execution.actor.loop.call_later(QUIET, self._show_wait)
         try:
-            if execution.run.lock_releases and self._is_first:
+            if execution.run.handover.lock_releases and self._is_first:
                 # Let a rival collect all its slots. Runs that all came back at once would deadlock again.
                 await asyncio.sleep(self._backoff())
             for outer in self._outer_blocks:  # Another order than the program's could deadlock.

@@ -20,7 +20,7 @@ from ringcast.runtime.durable.workflows.replay.stall import (
 
 @dataclass(frozen=True)
 class Stall:
-    """A `Situation`. By default a later outcome is kept waiting, and there is no sign of why."""
+    """The answers of a `StalledReplay`. By default a later outcome is kept waiting, and there is no sign of why."""
 
     has_new_steps: bool = False
     has_unreached_later_step: bool = False
