@@ -12,7 +12,8 @@ A worker process imports only these, so they must not import the rest of the run
 
 * `definition` has the decorator, and turns a call of a job into a message. `access` gives callers ``enqueue``.
 * `job_actor` generates the class, and `taken_names` refuses two jobs with one name.
-* `current` is what a running function sees: `current_job`. `one_attempt` is what surrounds its call.
+* `current` is what a running function sees: `current_job`. `one_attempt` is what surrounds its call, and
+  `attempt_variables` gives it its own context variables.
 
 On a node:
 

@@ -88,6 +88,39 @@ def test_a_language_and_a_time_zone_last_for_one_attempt(project: Project) -> No
     project.script(LOCALES)
 
 
+CONNECTING_JOB = """
+from django.core.cache import caches
+from django.db import connection
+
+used = []
+
+@job
+def connect():
+    connection.ensure_connection()
+    used.append((caches["default"], connection.connection))
+    return [len({id(one) for one in kind}) for kind in zip(*used)]
+"""
+
+CONNECTIONS = """
+import asyncio
+from ringcast import Node, NodeConfig
+
+async def main():
+    async with Node(store="memory:", config=NodeConfig(job_workers=1)) as node:
+        for _ in range(3):
+            counts = await (await node.enqueue(tasks.connect)).result()
+            assert counts == [1, 1], counts
+
+asyncio.run(main())
+"""
+
+
+def test_the_attempts_of_a_worker_share_its_cache_client_and_a_persistent_connection(project: Project) -> None:
+    project.append("shop/tasks.py", CONNECTING_JOB)
+    project.append("shop/settings.py", "DATABASES['default']['CONN_MAX_AGE'] = 600\n")
+    project.script(CONNECTIONS)
+
+
 def test_the_path_of_a_socket_may_have_colons(project: Project) -> None:
     project.append("shop/settings.py", "DATABASES['default']['HOST'] = '/cloudsql/shop:europe:main'\n")
     places = project.script(

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import decimal
+import importlib
 import os
+import sys
 from contextvars import ContextVar
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -67,3 +70,36 @@ async def test_each_attempt_begins_with_what_the_initializer_has_set() -> None:
     options: dict[str, Any] = {"discovery": [], "secret": os.urandom(32), "store": "memory:"}
     async with Node(listen="127.0.0.1:0", job_initializer=initialize, config=config, **options) as node:
         assert [await result_of(node, settings) for _ in range(2)] == [("north", 12)] * 2
+
+
+LATE_MODULE = """
+import decimal
+from contextvars import ContextVar
+from {tests} import user
+
+currency = ContextVar("currency", default="-")
+currency.set("EUR")
+decimal.getcontext().prec = 50
+user.set(user.get().upper())
+"""
+
+
+@job(name="fresh.importing")
+def importing(folder: str) -> tuple[str, int, str]:
+    inherited = user.get()
+    user.set("ann")
+    assert decimal.Decimal(1) / 3 > 0  # This raises a flag, and changes no setting.
+    sys.path.append(folder)
+    currency = importlib.import_module("late_money").currency
+    seen = currency.get(), decimal.getcontext().prec, inherited
+    currency.set("USD")
+    decimal.getcontext().prec = 2
+    return seen
+
+
+@pytest.mark.slow
+async def test_each_attempt_has_what_an_import_has_set_in_an_earlier_one(tmp_path: Path) -> None:
+    (tmp_path / "late_money.py").write_text(LATE_MODULE.format(tests=__name__))
+    options: dict[str, Any] = {"discovery": [], "secret": os.urandom(32), "store": "memory:"}
+    async with Node(listen="127.0.0.1:0", config=NodeConfig(job_workers=1), **options) as node:
+        assert [await result_of(node, importing, str(tmp_path)) for _ in range(3)] == [("EUR", 50, "system")] * 3
