@@ -18,8 +18,11 @@ OWNER_KEYWORD = "ringcast:owner"
 KEYED_PREFIX = "key-"
 """Begins an id that is derived from an idempotency key. Others can compute such an id, so it must grant no access."""
 
+JOB_HANDLER = "run"
+"""The name of the one workflow of a job's class. It is stored, and credentials name it."""
+
 SCHEDULE = "schedule"
-"""The key of the actor that keeps a schedule, and the name of its reminder. It is stored."""
+"""The key of the actor in which 0.12 has kept a schedule."""
 
 
 class JobMessage(NamedTuple):

@@ -124,8 +124,6 @@ def current_run() -> CurrentRun | None:
         return None
     step_id = None if reply_to.try_number is None else reply_to.message_id
     context = getattr(turn.cell.actor, "context", None)
-    if context is None and turn.cell.short_job is not None:  # The job's actor has not been started.
-        context = turn.cell.short_job.context
     return CurrentRun(reply_to.run_id, step_id, reply_to.try_number, cast("Context", context))
 
 

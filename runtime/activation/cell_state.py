@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 class CellState(Mailbox):
     """The attributes of one activation.
 
-    The first five below vary only in the cell of a durable actor. They are class attributes here, so that other cells
+    The first four below vary only in the cell of a durable actor. They are class attributes here, so that other cells
     spend no memory on them.
 
     Attributes:
@@ -47,7 +47,6 @@ class CellState(Mailbox):
         is_saving: Whether the running turn is being saved, which no cancellation may interrupt.
         is_dormant: Whether the actor was activated only for work that was left in the store. Its hooks then wait for a
             first message, because work that `on_stop` leaves would cause the next activation, for ever.
-        short_job: The job that runs in the cell without an actor, or did until that was woken; see `jobs.short`.
         page: The cell's page in `HostedClass.pages`, set by the host.
     """
 
@@ -55,7 +54,6 @@ class CellState(Mailbox):
     shared: SharedCommitPort | None = None
     is_saving: bool = False
     is_dormant: bool = False
-    short_job: object = None
     page: list[Cell]
 
     __slots__ = (

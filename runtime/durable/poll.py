@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from .access.node_store import NodeStore
     from .inspection.orphans import Orphans
     from .retention.retention import Retention
-    from .short_path import ShortJobPort
     from .turn.cell import TransactionalCell
     from .workflows.node_workflows import NodeWorkflows
 
@@ -253,14 +252,14 @@ class Poll:
 
         classes = self._host.classes
         actor_class = classes.of(actor_type)
+        if actor_class.is_job:
+            return  # The row is from before the function had a ledger, which imports it.
         cell = actor_class.cells.get(key)
         if cell is None:
             # Dead-lettered runs keep a row due, but wait for an operator. Only the actor's other work counts.
             failed_runs = self._runs.failed.get((actor_class, key))
             if failed_runs is not None and failed_runs.due is not None:
                 due = failed_runs.due
-        elif cell.short_job is not None and cast("ShortJobPort", cell.short_job).is_alone:
-            return  # The job sees to its row, and wakes its actor if it needs one.
         elif cell.actor is not None and not cell.life.is_ending:
             # An active actor needs an alarm only for its expiry, which can come while reads keep it active.
             time_to_live = cast("TransactionalCell", cell).participant(TimeToLive)

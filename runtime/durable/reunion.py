@@ -55,7 +55,7 @@ class Reunion:
 
     def _check_first(self, cell: TransactionalCell) -> None:
         # The answer to a claim that is under way may be older than the join. A later claim needs no check.
-        has_claim = cell.actor is not None or (cell.task is not None and cell.short_job is None)
+        has_claim = cell.actor is not None or cell.task is not None
         if has_claim and not cell.life.is_ending:
             cell.maintenance.post(partial(self._require_claim, cell))
             cell.promote(UPKEEP)

@@ -1,20 +1,48 @@
-"""Logs a job that has failed for good, and so reports it to Sentry. It needs no actor and no run."""
+"""Logs a job that has failed for good, and so reports it to Sentry."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from ...actors.job_target import JOB_HANDLER
+from ...actors.ref import display
 from ..codec.error_parts import REMOTE_HEADING, own_notes
 from ..codec.exceptions import text_of
 from ..durable.turn.stored_errors import rebuild_error
 from ..logs import sentry
+from ..logs.keeping import LineKeeper, kept_by
+from ..logs.recent import LineOrigin
 from ..logs.relay import would_relay
 from ..logs.remote_frames import frames_in, has_one_traceback
 from .one_attempt import send_to_sentry
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
+    from ..activation.host import Host
+    from ..activation.placement.hosted_classes import HostedClass
     from ..codec.codec import Codec
     from ..workers.jobs.job_workers import Reservation
+
+
+def lines_of_job(host: Host, actor_class: HostedClass, id: str) -> AbstractContextManager[None]:
+    """Return a block whose lines ``ringcast logs`` shows under a job's id."""
+    return kept_by(LineKeeper(host.recent_log, LineOrigin(host.node_id, display(actor_class.name, id), id)))
+
+
+def failure_fields(
+    host: Host, actor_class: HostedClass, id: str, task: str | None, error: str | None
+) -> dict[str, Any]:
+    """Return the fields of the log line about a job that has failed."""
+    return {
+        "node": host.node_id,
+        "actor": display(actor_class.name, id),
+        "method": JOB_HANDLER,
+        **({} if task is None else {"task": task}),
+        "id": id,
+        "error": error,
+        "advice": f"`ringcast runs retry {id}` resumes it, and `ringcast runs drop {id}` removes it",
+    }
 
 
 def log_failed_job(

@@ -11,73 +11,42 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from ...actors.actor import forget_class
 from ...actors.durable import DurableActor
+from ...actors.job_target import JOB_HANDLER
 from ...actors.naming import MAIN_MODULES, given_names, named_classes
 from ...actors.placement import Placement
 from ...actors.signatures import signature
 
 if TYPE_CHECKING:
-    from ..durable.durable_cell import DurableCell
     from .definition import AnyJob
-    from .failures import JobFailures
-
-STEP_NAME = "run"
-"""The name of a job's only step. It is stored."""
 
 
-class JobActor(DurableActor[str | None]):
+class JobActor(DurableActor[None]):
     """The base of the generated classes, which add the workflow ``run``.
 
-    An actor is one job, and has no state. The exception is the actor that keeps the function's schedule, whose state is
-    the id of the last job that it has enqueued.
-
-    The methods import what they need, so that a worker process can import a job without the engine.
+    Members announce a function by its class, and refs to that class address its jobs. It is durable to its callers,
+    because what they ask is saved. But the function's ledger has the jobs, so no actor has a row; see `address`.
     """
 
     __ringcast_job__: ClassVar[AnyJob]
 
-    def initial_state(self) -> str | None:
-        """Return None, for no scheduled job."""
-        return None
+    # 0.12 kept each job in a row of schema 1. The higher one gives all keys to the nodes that have a ledger.
+    schema = 2
 
-    # Classes without a schedule have these handlers too. Otherwise a deployment that adds or removes a schedule would
-    # move all jobs to the nodes that have it.
-    async def tick(self) -> None:
-        """Enqueue the scheduled job. A reminder calls this."""
-        from .schedules import enqueue_scheduled
-
-        await enqueue_scheduled(self)
-
-    async def reschedule(self) -> None:
-        """Store the schedule of a job that is sent by value."""
-        from .schedules import store_schedule
-
-        await store_schedule(self)
-
-    async def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        from .short.joining import JoiningAttempts
-
-        job = self.__ringcast_job__
-        call = functools.partial(job.__wrapped__, *args, **kwargs)
-        return await self.context._steps("step()").step(STEP_NAME, call, job._policy, JoiningAttempts)
-
-    @classmethod
-    def _failures(cls, cell: DurableCell) -> JobFailures:
-        from .failures import JobFailures
-
-        return JobFailures(cls.__ringcast_job__, cell)
+    def initial_state(self) -> None:
+        """Return None, because it has no state."""
 
 
 forget_class(JobActor)
 
 
 def workflow_for(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, Any]]:
-    """Return a handler that runs its actor's job, and shows the parameters and type hints of `function`."""
+    """Return a handler that shows the parameters and type hints of `function`. Callers are checked against it."""
 
     async def run(actor: JobActor, /, *args: Any, **kwargs: Any) -> Any:
-        return await actor._run(args, kwargs)
+        raise AssertionError("a job is run by its attempt, and not by its address")
 
     functools.update_wrapper(run, function, updated=())
-    run.__name__ = "run"
+    run.__name__ = JOB_HANDLER
     declared = signature(function)
     actor = inspect.Parameter("_job_actor", inspect.Parameter.POSITIONAL_ONLY)
     vars(run)["__signature__"] = declared.replace(parameters=[actor, *declared.parameters.values()])
@@ -100,7 +69,7 @@ def generate_class(job: AnyJob, module: str | None, placement: Placement, *, exp
         "__qualname__": f"{job.__name__ if has_other_name else qualname}.actor_class",
         "__doc__": job.__doc__,
         "__ringcast_job__": job,
-        "run": job._workflow,
+        JOB_HANDLER: job._workflow,
     }
     keywords = {"name": job.name, "placement": placement, "expose": expose}
     cls: type[JobActor] = types.new_class("actor_class", (JobActor,), keywords, lambda empty: empty.update(body))

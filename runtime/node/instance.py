@@ -654,7 +654,7 @@ class NodeInstance:
             self._announce(names)
         else:
             self.parts.durable.class_defined()
-        self.parts.job_schedules.check_soon()
+        self.parts.jobs.search_soon()
 
     def _announce(self, names: frozenset[str]) -> None:
         try:

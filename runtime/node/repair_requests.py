@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ringcast.security.audit import audit, audited
 
-from ..jobs.schedules import enqueue_now
-
 if TYPE_CHECKING:
     from ringcast.security.identity import Identity
 
@@ -33,7 +31,7 @@ async def repair(reports: Reports, request: dict[str, Any], address: str, who: I
     if what == "start job":
         actor_class = reports.actor_class(request["class"])
         with audited(what, REPAIRS[what], **origin, actor_class=actor_class.name) as results:
-            id = await enqueue_now(reports.host, actor_class)
+            id = await reports.jobs.enqueue_now(actor_class)
             results.update(ids=id)
         return {"id": id}
     class_name = str(request["class"])

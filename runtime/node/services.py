@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from ...discovery.member import View
     from ..clients.listener import ClientListener
-    from ..jobs.schedules import JobSchedules
     from ..shared.shared import Shared
     from ..tasks.service import TaskService
     from ..workers.service import WorkerService
@@ -54,7 +53,7 @@ def services(
     client_listener: ClientListener,
     shared: Shared,
     workers: WorkerService,
-    schedules: JobSchedules,
+    jobs: Service,
 ) -> Sequence[Service]:
     """Return an instance's services. Tasks and their pool end last, because actors and clients wait for them."""
     return (
@@ -63,7 +62,7 @@ def services(
         _Clients(client_listener),
         _SharedObjects(shared),
         _DedicatedWorkers(workers),
-        _Schedules(schedules),
+        jobs,
     )
 
 
@@ -135,16 +134,6 @@ class _SharedObjects(Service):
 
     async def stop(self, why: str) -> None:
         self._shared.stop(why)
-
-
-class _Schedules(Service):
-    """The schedules of jobs."""
-
-    def __init__(self, schedules: JobSchedules) -> None:
-        self._schedules = schedules
-
-    def view_changed(self, view: View) -> None:
-        self._schedules.check_soon()
 
 
 class _DedicatedWorkers(Service):

@@ -8,12 +8,11 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 
 from ...actors.actor import ActorType, imported_types
-from ...actors.job_target import is_job_class
 from ..activation.turns.timed import LoopClock, TimedTurn
 from .sampling import Estimate, Probe, Samples
 from .shapes import BusyActor
@@ -24,7 +23,6 @@ if TYPE_CHECKING:
     from ..activation.cell import Cell
     from ..activation.host import Host
     from ..activation.placement.hosted_classes import HostedClass
-    from ..durable.short_path import ShortJobPort
 
 LINGER = 65.0
 """Seconds of measuring after the last request. It exceeds Prometheus' default scrape interval of one minute."""
@@ -135,8 +133,8 @@ class Meter:
 
     def _start_second(self) -> None:
         for actor_class in self._host.classes.by_name.values():
-            has_had_short_jobs = actor_class.ended_turns and is_job_class(actor_class.actor.cls)  # They leave no cell.
-            if actor_class.cells or has_had_short_jobs:
+            has_had_jobs = actor_class.ended_turns and actor_class.is_job  # They leave no cell.
+            if actor_class.cells or has_had_jobs:
                 self._add_probes(actor_class.actor)
         for probe in self._probes():
             probe.renew()
@@ -162,7 +160,7 @@ class Meter:
     def wrap_turn(self, cell: Cell, message: Message, running: Any) -> Any:
         """Time a turn if its probe is on, or if it runs inside a timed step; see `Instrument`."""
         probe = self._turns.get(message.number)
-        if probe is not None and probe.is_on and not _joins_attempt(cell, message):
+        if probe is not None and probe.is_on:
             return TimedTurn(running, self._clock, partial(self._turn_done, message, self._begin(probe), cell))
         return TimedTurn(running, self._clock, None) if self._clock.depth else running
 
@@ -193,9 +191,3 @@ class Meter:
             samples[series].add(monotonic() - began, 0.0)
 
         return stop
-
-
-def _joins_attempt(cell: Cell, message: Message) -> bool:
-    """Return whether a turn only takes over the attempt of a short job, which is timed by itself."""
-    short_job = cast("ShortJobPort | None", cell.short_job)
-    return short_job is not None and short_job.awaits_join and message.name == "run"

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
-    from ..jobs.schedules import JobSchedules
+    from ..jobs.service import JobService
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
     from ..supervision.supervision import Supervision
@@ -121,7 +121,7 @@ class ReportedParts(Protocol):
     store: NodeStore
     durable: DurableLayer
     workers: WorkerService
-    job_schedules: JobSchedules
+    jobs: JobService
     node_calls: NodeCalls
     tasks: TaskService
     shared: Shared
@@ -159,7 +159,7 @@ class Reports:
         self.shared = parts.shared
         self.durable = parts.durable
         self.workers = parts.workers
-        self.job_schedules = parts.job_schedules
+        self.jobs = parts.jobs
         self._node_calls = parts.node_calls
         self._trust = parts.trust
         self._membership = membership

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ..activation.host import Host
     from ..config import NodeConfig
     from .dedicated.process import Launcher
-    from .jobs.job_workers import JobWorkers, TaskCheck
+    from .jobs.job_workers import JobWorkers
     from .pool import WorkerPool
 
 
@@ -28,7 +28,6 @@ class WorkerService:
 
     Attributes:
         links: Ties the dedicated processes to their actors.
-        check_task: See `JobWorkers.check_task`. The node sets it before its first job.
     """
 
     def __init__(
@@ -36,7 +35,6 @@ class WorkerService:
     ) -> None:
         self.job_line = JobLine(job_processes(config), host.devices)
         self.links = ProcessLinks(host)
-        self.check_task: TaskCheck | None = None
         self._host = host
         self._config = config
         self._data_dir = data_dir
@@ -77,7 +75,6 @@ class WorkerService:
             self._job_workers = JobWorkers(
                 self._host, self.launcher, self.links, self.job_line, self._config, self._job_initializer
             )
-            self._job_workers.check_task = self.check_task
         return self._job_workers
 
     @property

@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
-from ....actors.job_target import is_job_class
-
 if TYPE_CHECKING:
     from ..cell import Cell
     from ..host import Host
@@ -29,10 +27,9 @@ class NeededActors:
     """
 
     def __init__(self, host: Host) -> None:
-        """Note the jobs that the node has now. Later ones do not count, or a backlog would use up the whole drain."""
+        """Begin the drain of a host, which takes no further jobs."""
         self.is_work_running = False
         self._host = host
-        self._jobs = [cell for cell in host.walk() if is_job_class(cell.actor_class.actor.cls)]
         self._work_seen_at = -math.inf
         self._spawned: set[Cell] = set()
         """The spawned actors without another host, and their supervisors, which would stop them."""
@@ -42,8 +39,7 @@ class NeededActors:
     def review(self) -> None:
         """Find out whether work still runs, and which actors could move under the present view."""
         host = self._host
-        self._jobs = [cell for cell in self._jobs if cell.is_registered]
-        self.is_work_running = bool(self._jobs) or host.has_unfinished_tasks()
+        self.is_work_running = bool(host.job_attempts) or host.has_unfinished_tasks()
         if not self.is_work_running:
             self._has_spawned_with_messages = any(cell.queue for cell in self._spawned)
             return

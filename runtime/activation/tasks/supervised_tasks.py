@@ -34,8 +34,8 @@ def create_supervised[T](cell: Cell, coroutine: Coroutine[Any, Any, T], name: st
     if turn is not None and turn.cell is not cell:
         turn = None
     is_from_earlier_activation = turn is not None and turn.number < cell.first_turn
-    # There is no actor yet during the turn of `__init__`, or during a short job.
-    is_deactivated = cell.actor is None and cell.current is None and cell.short_job is None
+    # There is no actor yet during the turn of `__init__`.
+    is_deactivated = cell.actor is None and cell.current is None
     if is_from_earlier_activation or not cell.is_registered or is_deactivated:
         coroutine.close()
         raise RuntimeError(

@@ -1,20 +1,17 @@
 """`JobPause`: lets a worker's running jobs finish before it restarts, however long they take.
 
-The node begins no further job meanwhile, and does everything else as usual. A plain job that waits for it moves to a
-node with a free process. An async job cannot move, and would occupy a slot of the whole cluster. So the worker also
-stops hosting the async jobs that others can run. It keeps the rest, so that they can still be enqueued.
+The node begins no further job meanwhile, and does everything else as usual. Other nodes take the jobs that wait. Each
+host of an async job takes only its share of the slots, so the worker also stops hosting those that others can run.
+ It keeps the rest, so that they can still be enqueued.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from ringcast._timing.clock import monotonic
-
 from ....actors.actor import imported_types
 from ....actors.job_target import is_job_class, needs_job_workers
 from ....discovery.features import SERVES, listed_value
-from ...activation.pins.running_steps import step_to_wait_for
 
 if TYPE_CHECKING:
     from ...node.node import Node
@@ -38,14 +35,7 @@ class JobPause:
 
     def running(self) -> list[str]:
         """Return the name and the id of each job whose attempt is under way."""
-        now = monotonic()
-        return sorted(
-            f"{name} {cell.key}"
-            for name, hosted in self._host.classes.by_name.items()
-            if hosted.is_here and is_job_class(hosted.actor.cls)
-            for cell in hosted.cells.values()
-            if self._line.has_turn(cell) or step_to_wait_for(cell, now) is not None
-        )
+        return sorted(f"{cell.actor_class.name} {cell.key}" for cell in self._host.job_attempts)
 
     def classes_for_others(self) -> frozenset[str]:
         """Return the classes that the node should not host now."""

@@ -194,8 +194,6 @@ class EnqueuedBacklog:
             return
         outbox = await self._row.activate()
         async for chosen in self._chosen(prefix, ids, with_values=is_retry and prefix == PUT_ASIDE):
-            for key in self._row.jobs.keys.intersection(chosen):  # Its job may be saved already.
-                del chosen[key]
             changes: list[tuple[str, bytes | None]] = []
             if not is_retry:
                 changes += ((key, None) for key in chosen)

@@ -12,6 +12,7 @@ from uuid import UUID
 
 from ringcast.errors import CodecError
 
+from ....actors.job_target import JOB_HANDLER
 from ....actors.ref import is_spawned
 from ...stores.enqueued_items import id_in, key_prefix
 from ..outbox.batches import FROM_SQL
@@ -63,6 +64,11 @@ def decode(key: str, value: bytes, codec: Codec) -> OutboxMessage:
 def is_readable(message: OutboxMessage) -> bool:
     """Return whether `decode` has understood a message."""
     return bool(message.method)
+
+
+def is_job_message(message: OutboxMessage) -> bool:
+    """Return whether a message enqueues a job, provided that its target is the class of one."""
+    return message.method == JOB_HANDLER and message.error is None
 
 
 def describe(fields: dict[str, Any]) -> dict[str, Any]:

@@ -34,14 +34,6 @@ class DeviceLine:
         """Add a place at the back of its function's line."""
         self.waiting.setdefault(place.function, {})[place] = None
 
-    def sort_group(self, place: PlaceInLine) -> None:
-        """Order the waiting jobs of a place's group by priority. Those of other groups keep their positions."""
-        places = self.waiting[place.function]
-        group = [other for other in places if other.group == place.group]
-        by_priority = iter(sorted(group, key=lambda other: -other.priority))
-        ordered = [next(by_priority) if other.group == place.group else other for other in places]
-        self.waiting[place.function] = dict.fromkeys(ordered)
-
     def remove(self, place: PlaceInLine) -> None:
         """End a place's wait, or its use of a device."""
         if place.hold is None:

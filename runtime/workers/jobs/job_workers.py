@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
@@ -39,9 +39,6 @@ if TYPE_CHECKING:
     from ...config import NodeConfig
     from ...devices.holds import DeviceHold
     from .job_line import JobLine, PlaceInLine
-
-TaskCheck = Callable[["Reservation", "Cell", str], Awaitable[bool]]
-"""Given a reservation, its cell and the path of a task, returns True, or releases the reservation."""
 
 
 class JobInterrupted(Unreachable):
@@ -105,8 +102,6 @@ class JobWorkers:
         config: NodeConfig,
         initializer: Callable[[], object] | None,
     ) -> None:
-        self.check_task: TaskCheck | None = None
-        """Called before each attempt of a task queue, so that a task which this node lacks can go to another."""
         self._host = host
         self._launcher = launcher
         self._links = links
@@ -124,56 +119,27 @@ class JobWorkers:
         self._idle: IdleWorkers[_JobProcess] = IdleWorkers(lambda idle: idle.process.retire())
 
     async def reserve(
-        self,
-        name: str,
-        job: Any,
-        cell: Cell,
-        task: str | None = None,
-        on_no_device: Callable[[], None] = lambda: None,
-        *,
-        needs_new_process: bool = False,
+        self, job: Any, cell: Cell, place: PlaceInLine, task: str | None = None, *, needs_new_process: bool = False
     ) -> Reservation:
         """Wait for a process that is ready to run a job. The caller must release the reservation.
 
         If the process cannot be started or prepared, `Reservation.run` raises the reason, as a failed attempt.
 
         Args:
-            name: The job's name, by which functions take turns.
             job: What the decorator has returned. Its ``__wrapped__`` is the function.
             cell: The activation that owns the process meanwhile.
+            place: The job's place in the line. The reservation leaves it.
             task: For a task queue, the path of the function that it runs.
-            on_no_device: Called if the job needs a device, and must wait for it.
             needs_new_process: Whether no other job may have run in the process.
 
         Raises:
             NodeStopped: If the node has left its cluster.
         """
-        reservation = await self._reserve(name, job, cell, task, on_no_device, needs_new_process)
-        if task is None or self.check_task is None:
-            return reservation
-        try:
-            is_kept = await self.check_task(reservation, cell, task)
-        except BaseException:
-            reservation.release()
-            raise
-        return reservation if is_kept else await self._reserve(name, job, cell, task, on_no_device, needs_new_process)
-
-    async def _reserve(
-        self,
-        name: str,
-        job: Any,
-        cell: Cell,
-        task: str | None,
-        on_no_device: Callable[[], None],
-        needs_new_process: bool,
-    ) -> Reservation:
-        place = self._line.join(name, cell)
+        name = place.function
         inline = self._inline if place.need is None else None  # A thread could not get a device's variables.
         reservation = Reservation(name, job, cell, inline, partial(self._release, place, task or name))
         try:
-            if place.need is not None and place.hold is None:
-                on_no_device()
-            await place.has_turn.wait()
+            await place.wait_for_turn()
             await self._wait_for_lease()
             if inline is None:
                 try:
@@ -190,50 +156,6 @@ class JobWorkers:
     def preload_refusal(self) -> str | None:
         """Why `NodeConfig.preload_jobs` has had no effect, or None."""
         return None if self._preloader is None else self._preloader.refusal
-
-    @property
-    def ready(self) -> int:
-        """How many more jobs could begin without waiting for a process to start."""
-        started = self._line.free if self._inline is not None else len(self._idle.workers) - self._line.kept
-        return max(min(started, self._line.free), 0)
-
-    async def start_idle(self, name: str, job: Any) -> None:
-        """Start a process that has loaded a job, and leave it idle. The caller must hold a turn meanwhile."""
-        started = await self._start_process(name)
-        try:
-            await self._load(started, name, job, is_new=True)
-            self._links.check_open()
-        except BaseException:
-            started.process.kill()
-            raise
-        self._idle.add(started)
-
-    async def run_aside(self, job: Any, call: Callable[..., object], /, *args: object) -> Any:
-        """Make a brief ``call(function, emit, *args)`` in a process that has loaded a job, outside of any attempt.
-
-        That answers a question about the application's code, which the node itself must not import, such as whether it
-        has a certain task. The arguments of `call` are those of `Reservation.run`.
-        """
-        # As a function of its own, it gets an extra process instead of waiting behind the job's long attempts.
-        place = self._line.add(f"{job.name} aside", (job.name, None))
-        try:
-            await place.has_turn.wait()
-            if self._inline is not None:
-                return await self._inline.run(call, job.__wrapped__, args, None)
-            idle = self._take_idle()
-            lent = idle or await self._start_process(job.name)
-            try:
-                await self._load(lent, job.name, job, is_new=idle is None)
-                result = await lent.process.run_or_kill(RUN_JOB, lent.process.pack(call, args), job.name)
-                self._links.check_open()
-            except BaseException:
-                lent.process.kill()
-                raise
-            lent.end_job(place.function)
-            self._idle.add(lent)
-            return result
-        finally:
-            self._line.leave(place)
 
     def stop(self) -> None:
         """Retire the idle processes. The others end with their links."""
@@ -362,8 +284,6 @@ class JobWorkers:
             self._links.remove(reservation)
             self._line.leave(place)
 
-        if reservation.has_failed is not None:
-            self._line.count_outcome(place.function, has_failed=reservation.has_failed)
         lent = reservation.lent
         if lent is not None and reservation.has_failed is not None:
             # An error of CUDA lasts as long as its process, and would fail all later jobs.

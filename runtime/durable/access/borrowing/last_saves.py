@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
-from .....actors.job_target import is_job_class
 from .....discovery.features import BORROWS_STORE, LENDS_STORE, has_feature
 from ....transport import rpc
 
@@ -57,7 +56,5 @@ class LastSaves:
         if not self._host.is_leaving:
             return False
         durable = (one for one in self._host.classes.by_name.values() if one.cells and one.is_durable)
-        return any(
-            is_job_class(one.actor.cls) or any(cell.current or cell.side for cell in one.cells.values())
-            for one in durable
-        )
+        has_turns = any(cell.current or cell.side for one in durable for cell in one.cells.values())
+        return has_turns or bool(self._host.job_attempts)

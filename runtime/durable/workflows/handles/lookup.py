@@ -23,7 +23,7 @@ from ringcast.security.identity import HTTP_SIGNER
 
 from .....actors.job_target import is_job_class
 from .....actors.messages import Message, run_options
-from .....actors.run_handle import DELIVERY_IS_SLOWED, ID_MAX
+from .....actors.run_handle import ID_MAX
 from ....activation.context.activation_context import caller_of
 from ....activation.messages.envelope import Envelope
 from ....activation.messages.idempotency import IdempotentCall
@@ -294,8 +294,6 @@ def run_not_found(runner: WorkflowRunner, handler: Message, id: object) -> BaseE
     """Return the error for an id that `find_run` has not found. It says whether a job may wait in a backlog."""
     cell = runner.cell
     error = unknown_run(cell, handler, id)
-    if runner.node.run_queues.short_jobs.is_slowing_delivery(cell.actor_class):
-        vars(error)[DELIVERY_IS_SLOWED] = True
     return error
 
 

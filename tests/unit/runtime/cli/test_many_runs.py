@@ -29,7 +29,6 @@ from ringcast.runtime.durable.workflows.handles import listing
 from ringcast.runtime.durable.workflows.operator_requests import OperatorRequests
 from ringcast.runtime.node import control, long_requests
 from ringcast.runtime.reports import shared_result
-from tests.job_paths import job_path as job_path
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
 from tests.unit.runtime.places import eventually, new_cluster
 

@@ -11,7 +11,6 @@ import pytest
 from ringcast import CallTimeout, Node, job
 from ringcast.runtime.simulation.workers import VirtualDedicatedWorker
 from ringcast.testing import Cluster, cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.unit.runtime.isolation.devices import Driver, device_on
 from tests.unit.runtime.isolation.test_isolated_objects import Camera, processes_of
 

@@ -12,7 +12,6 @@ import pytest
 
 from ringcast import Actor, CallTimeout, CodecError, Concurrency, NodeConfig, RunCancelled, current_job, job
 from ringcast.testing import cluster, simulated, wait_for_sent_work
-from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import counts, retry
 
 from .functions import attempts, begin, on_loop, plain

@@ -17,7 +17,6 @@ from ringcast.runtime.durable.workflows.lifecycle import retrying_jobs
 from ringcast.runtime.durable.workflows.lifecycle.run_slots import RunSlots
 from ringcast.runtime.reports.failures import retrying_in
 from ringcast.testing import Cluster, cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import counts, deploy_parameters, job_counts, reports_of
 
 LIMIT = 2

@@ -14,7 +14,6 @@ from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
 from ringcast.runtime.durable.workflows.run_queue.node_queues import NodeRunQueues
 from ringcast.testing import Cluster, cluster, simulated
 from tests.fake_tables import FakeTables
-from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import reports_of
 
 begun: list[Any] = []

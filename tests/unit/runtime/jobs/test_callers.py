@@ -32,7 +32,6 @@ from ringcast.security.private import write_private
 from ringcast.security.secret import Secret
 from ringcast.testing import cluster, sent_messages, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
-from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import counts
 from tests.unit.runtime.check.in_memory import check, contents
 from tests.unit.runtime.durable.workflows.chats import credential

@@ -12,7 +12,6 @@ import pytest
 from ringcast import Backoff, DurableActor, Labels, NodeConfig, current_job, job
 from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX
 from ringcast.testing import Cluster, cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.simulation.jobs.operating import deploy_parameters, retry
 from tests.unit.runtime.check.in_memory import check
 from tests.unit.runtime.check.test_stored_work import check_renamed

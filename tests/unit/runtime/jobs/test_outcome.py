@@ -26,7 +26,6 @@ from ringcast import (
 )
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT
 from ringcast.testing import cluster, simulated
-from tests.job_paths import job_path as job_path
 
 # A handle takes most of these as a reason to ask again, unless they are the job's own.
 ERRORS: dict[str, Any] = {

@@ -9,7 +9,6 @@ import pytest
 
 from ringcast import CallTimeout, DurableActor, RunCancelled, handler, job, start
 from ringcast.testing import cluster, simulated
-from tests.job_paths import job_path as job_path
 
 events: list[str] = []
 

@@ -10,11 +10,10 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import pytest
+from ringcast.runtime.jobs.moves.timing import better_hosts
 
 from ringcast import Backoff, Device, Labels, NodeConfig, RunCancelled, RunHandle, current_job, job
-from ringcast.runtime.jobs.moves.timing import better_hosts
 from ringcast.testing import Cluster, cluster, run, simulated
-from tests.job_paths import job_path as job_path
 
 
 class Attempt(NamedTuple):

@@ -11,7 +11,6 @@ import pytest
 from ringcast import Cron, Every, NodeConfig, job
 from ringcast.runtime.jobs.definition import defined_jobs
 from ringcast.testing import Cluster, cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.unit.runtime.check.in_memory import check
 
 from .functions import attempts, begin

@@ -11,7 +11,6 @@ import pytest
 
 from ringcast import Backoff, NodeConfig, job
 from ringcast.testing import cluster, simulated
-from tests.job_paths import job_path as job_path
 
 from .functions import begin
 from .functions import forget_attempts as forget_attempts

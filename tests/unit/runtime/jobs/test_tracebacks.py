@@ -16,7 +16,6 @@ import pytest
 from ringcast import Actor, CodecError, DurableActor, handler, job, start
 from ringcast.runtime.simulation.simulation import Simulation
 from ringcast.testing import Cluster, cluster, simulated
-from tests.job_paths import job_path as job_path
 
 
 class SelfContainingError(Exception):

@@ -23,7 +23,6 @@ from ringcast import (
     start,
 )
 from ringcast.testing import cluster, simulated
-from tests.job_paths import job_path as job_path
 
 numbers: list[int] = []
 

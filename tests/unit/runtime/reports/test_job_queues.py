@@ -18,7 +18,6 @@ from ringcast.runtime.reports.overview import Overview, build_overview
 from ringcast.runtime.reports.rates import Load
 from ringcast.runtime.reports.run_queues import QueueActivity, queue_activity_in
 from ringcast.testing import Cluster, cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.unit.runtime.reports.office import overview, report
 
 ERRORS = {"down": ConnectionError, "wrong": ValueError}

@@ -11,7 +11,6 @@ import pytest
 from ringcast import NodeConfig, job
 from ringcast.runtime.reports.finding import Attention
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.unit.runtime.reports.office import overview
 
 

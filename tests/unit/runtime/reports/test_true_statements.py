@@ -11,7 +11,6 @@ from ringcast.runtime.durable.workflows.handles import listing
 from ringcast.runtime.reports import attention, observer
 from ringcast.runtime.reports.rates import Load
 from ringcast.testing import cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.unit.runtime.reports import office
 from tests.unit.runtime.reports.office import Clerk, Ledger, overview, report, runs, why
 

@@ -16,7 +16,6 @@ import pytest
 
 from ringcast import ConfigError, Node, NodeConfig, WorkerLost, job
 from ringcast.testing import cluster, simulated
-from tests.job_paths import job_path as job_path
 from tests.unit.runtime.isolation.devices import is_running
 from tests.unit.runtime.places import new_cluster
 

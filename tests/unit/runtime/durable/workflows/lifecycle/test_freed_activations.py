@@ -16,7 +16,6 @@ from ringcast.runtime.durable.workflows.actor_workflows import ActorWorkflows
 from ringcast.runtime.durable.workflows.lifecycle.history_writer import HistoryWriter
 from ringcast.runtime.durable.workflows.replay.execution import Execution
 from ringcast.testing import cluster, simulated
-from tests.job_paths import job_path as job_path
 
 kept: list[Any] = []
 

@@ -1,0 +1,10 @@
+"""The *ledger* of a function: all its jobs, as the items of one row in any store. ../README.md has the design.
+
+* `records` is what is stored of a job, `keys` says where, and `head` is the rest of the ledger's state.
+* `items` reads them, and collects the changes for one write.
+* `lines` decides which queued job is next, and `lifecycle` takes a job from one status to another.
+* `holders` grants jobs to the nodes that ask, and takes their outcomes. `exchanges` has those messages.
+* `sent_jobs` takes in what applications have sent, `schedule` adds the scheduled jobs, `outgoing` delivers follow-ups
+  and wakes workflows, and `expiry` removes what is no longer kept.
+* `owner` runs all of that on the one node that writes the row.
+"""

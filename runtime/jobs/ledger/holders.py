@@ -1,0 +1,311 @@
+"""`JobHolders`: grants a ledger's jobs to the nodes that ask for them, and takes the results of their attempts.
+
+A holder is saved before its attempt starts. It loses a job only by its own word, or when the view has dropped its
+incarnation, by which time its lease has ended. So no two attempts of a job overlap.
+
+A job that the asking node should not run is set *aside* for the others. That is one which keeps failing on that node,
+one whose task its code lacks, and a *suspect*: a job that has been on several lost nodes, and may be crashing them. A
+node runs one suspect at a time, so that the jobs which had only shared those nodes do not fail with the culprit.
+"""
+
+import math
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from ringcast.errors import NOT_SENT, Unreachable
+
+from .exchanges import AttemptReport, AttemptResult, JobExchange, JobGrant, JobOffer
+from .head import JobHolder, add_count
+from .items import PAGE
+from .keys import NO_GROUP
+from .lifecycle import JobLifecycle
+from .records import BLOCKED, CANCELLED, DONE, FAILED, QUEUED, WAITING, JobRecord
+
+if TYPE_CHECKING:
+    from ....discovery.member import View
+
+SUSPECT_AT = 2
+"""The lost nodes from which a job is a suspect."""
+
+LOSSES_MAX = 6
+"""The lost nodes at which a job fails."""
+
+ASIDE_MAX = 256
+"""The most jobs that wait for another node. Beyond that, a job runs on the node that asks."""
+
+PATIENCE = 30.0
+"""Seconds for which a retry waits for a host on which it has failed too, or for another host's device."""
+
+FAILED_NODES_KEPT = 32
+
+
+class JobHolders:
+    """The running jobs of one ledger.
+
+    Attributes:
+        grants: The node and the token of each job that is held, by its id.
+        failed: The tokens and the jobs of each node's attempts that have failed for good since the last write.
+        lost: The jobs that have failed since then because of lost nodes.
+    """
+
+    def __init__(self, jobs: JobLifecycle) -> None:
+        """The records of the jobs that are held or aside must be loaded."""
+        self.grants = jobs.head.grants()
+        self.failed: dict[str, list[tuple[int, JobRecord]]] = {}
+        self.lost: list[JobRecord] = []
+        self._jobs = jobs
+        self._head = jobs.head
+        self._items = jobs.items
+        self._held_groups = Counter(jobs.items[id].group for id in self.grants)
+
+    @property
+    def free_slots(self) -> int:
+        """How many more jobs the limit allows, up to what one request can get."""
+        if self._head.is_paused:
+            return 0
+        return int(max(min(self._jobs.function.limit - len(self.grants), PAGE), 0))
+
+    # ---- reports ----
+
+    def check_sender(self, exchange: JobExchange, view: View) -> None:
+        """Raise `Unreachable` if a request has been overtaken, or its sender is no longer a member."""
+        holder = self._head.holders.get(exchange.node)
+        is_outdated = (
+            holder is not None and holder.incarnation == exchange.incarnation and holder.sequence >= exchange.sequence
+        )
+        sender = JobHolder(exchange.incarnation, exchange.lineage, exchange.view)
+        if is_outdated or _is_gone(exchange.node, sender, view):
+            what = (
+                f"the ledger of {self._jobs.function.stored_name} has got an outdated request of node {exchange.node}"
+            )
+            raise Unreachable(what, certainty=NOT_SENT, node=exchange.node)
+
+    async def settle(self, exchange: JobExchange) -> None:
+        """Apply a runner's reports, and take back the jobs that it has never got."""
+        holder = self._head.holders.get(exchange.node)
+        if holder is None or holder.incarnation != exchange.incarnation:
+            await self._release(exchange.node)
+            holder = self._head.holders[exchange.node] = JobHolder(exchange.incarnation)
+        holder.lineage = exchange.lineage
+        holder.view = exchange.view
+        holder.sequence = exchange.sequence
+
+        for parts in exchange.reports:
+            report = AttemptReport(*parts)
+            if report.token not in holder.jobs:
+                continue  # Its result is saved already, or the job was taken from it.
+            job = self._items[holder.jobs[report.token]]
+            if report.items:
+                self._jobs.add_items(job, report.token, report.first_item, report.items)
+            if report.has_run_long and job.losses:
+                job.losses = 0
+                self._items.save(job)
+            if report.result is not None:
+                await self._end_attempt(job, AttemptResult(*report.result))
+        for token in sorted(holder.jobs.keys() - exchange.tokens):
+            await self._end_attempt(self._items[holder.jobs[token]], AttemptResult(QUEUED))
+
+    async def _end_attempt(self, job: JobRecord, result: AttemptResult) -> None:
+        jobs = self._jobs
+        node, token = self.grants[job.id]
+        holder = self._head.holders[node]
+        is_cancelled = token in holder.cancelled
+        self.revoke(job)
+        if result.times and (is_cancelled or result.status != QUEUED):
+            job.add_attempt(*result.times)
+        if is_cancelled:
+            jobs.end(job, CANCELLED)
+        elif result.lacks_task:
+            job.lacking = [*job.lacking, _with_incarnation(node, holder.incarnation)][-FAILED_NODES_KEPT:]
+            jobs.enter(job, WAITING, result.delay)
+        elif result.status == QUEUED:
+            jobs.hand_back(job)
+        elif result.status == BLOCKED:
+            self._items.set_outcome(job, None, result.error)
+            jobs.enter(job, BLOCKED)
+        elif result.value is None:
+            job.outages += 1
+            jobs.enter(job, WAITING, result.delay)
+        else:
+            await self._use_try(job, result, node, token)
+
+    async def _use_try(self, job: JobRecord, result: AttemptResult, node: str, token: int) -> None:
+        assert result.value is not None
+        job.tries += 1
+        job.outages = 0
+        job.losses = 0
+        job.lacking = ()
+        if result.status == DONE:
+            self._jobs.finish(job, result.value, result.result_stamp, result.follow_ups)
+        elif result.status == FAILED:
+            await self._jobs.fail(job, result.value, result.error or "")
+            self.failed.setdefault(node, []).append((token, job))
+        else:
+            job.failed_on = [*job.failed_on, node][-FAILED_NODES_KEPT:]
+            self._items.set_outcome(job, result.value, result.error)
+            self._jobs.enter(job, WAITING, result.delay)
+
+    def revoke(self, job: JobRecord) -> None:
+        """Take a job from its holder. If that still runs it, the answer to its next request says that it must stop."""
+        node, token = self.grants.pop(job.id)
+        holder = self._head.holders[node]
+        del holder.jobs[token]
+        if token in holder.cancelled:
+            holder.cancelled.remove(token)
+        add_count(self._held_groups, job.group, -1)
+
+    def cancel(self, job: JobRecord) -> None:
+        """Have a held job end as cancelled. It keeps its slot until its attempt has stopped."""
+        node, token = self.grants[job.id]
+        holder = self._head.holders[node]
+        if token not in holder.cancelled:
+            holder.cancelled.append(token)
+            self._items.save(job)
+
+    # ---- lost nodes ----
+
+    async def release_lost(self, view: View) -> None:
+        """Release the jobs of the nodes that are no members any more."""
+        for node, holder in list(self._head.holders.items()):
+            if _is_gone(node, holder, view):
+                await self._release(node)
+
+    async def _release(self, node: str) -> None:
+        holder = self._head.holders.get(node)
+        if holder is None:
+            return
+        for token, id in list(holder.jobs.items()):
+            job = self._items[id]
+            job.losses += 1
+            job.lost_nodes += 1
+            if job.losses < LOSSES_MAX or token in holder.cancelled:
+                await self._end_attempt(job, AttemptResult(QUEUED))
+            else:
+                self.revoke(job)
+                await self._jobs.fail(job, *self._jobs.function.failure_of_lost_nodes(job))
+                self.lost.append(job)
+        del self._head.holders[node]
+
+    # ---- grants ----
+
+    async def grant(self, exchange: JobExchange, view: View) -> list[tuple[Any, ...]]:
+        """Give a node as many jobs as it has room for. Return the `JobGrant`s."""
+        wanted = min(exchange.room, self.free_slots)
+        takes_suspect = exchange.takes_suspect
+        grants: list[tuple[Any, ...]] = []
+
+        def try_grant(job: JobRecord, *, is_forced: bool = False) -> bool:
+            nonlocal takes_suspect
+            is_suspect = job.losses >= SUSPECT_AT
+            if (is_suspect and not takes_suspect) or not (is_forced or self._suits(job, exchange.node, view)):
+                return False
+            takes_suspect &= not is_suspect
+            grants.append(tuple(self._hold(job, exchange.node, view)))
+            return True
+
+        for job in [self._items[id] for id in self._head.aside]:
+            if len(grants) < wanted and self._has_room_in_group(job) and try_grant(job):
+                del self._head.aside[job.id]
+        per_group = self._jobs.function.per_group
+        while len(grants) < wanted and (
+            taken := await self._jobs.lines.take(wanted - len(grants), self._held_groups, per_group)
+        ):
+            for job in taken:
+                if not try_grant(job, is_forced=len(self._head.aside) >= ASIDE_MAX):
+                    self._head.aside[job.id] = self._jobs.now + PATIENCE
+        return grants
+
+    def _hold(self, job: JobRecord, node: str, view: View) -> JobGrant:
+        function = self._jobs.function
+        token = self._head.new_stamps(self._jobs.now)
+        self._head.holders[node].jobs[token] = job.id
+        self._head.waiting_times.remove(job.stamp)
+        self.grants[job.id] = node, token
+        self._held_groups[job.group] += 1
+        self._jobs.restart_items(job, token)
+        return JobGrant(
+            job.id,
+            token,
+            job.tries,
+            job.call,
+            job.trace,
+            job.caller,
+            job.unique_id,
+            job.outages,
+            job.event_bytes,
+            job.losses >= SUSPECT_AT,
+            job.losses > 0,
+            job.task is not None and any(other != node for other in self._may_have_task(job, view)),
+            function.definition_for(job),
+        )
+
+    def _has_room_in_group(self, job: JobRecord) -> bool:
+        per_group = self._jobs.function.per_group
+        return per_group is None or job.group == NO_GROUP or self._held_groups[job.group] < per_group
+
+    def _may_have_task(self, job: JobRecord, view: View) -> Sequence[str]:
+        """Return the hosts that have not said that they lack a job's task."""
+        hosts = self._jobs.function.hosts
+        if not job.lacking:
+            return hosts
+        members = filter(None, map(view.member, hosts))
+        return [one.id for one in members if _with_incarnation(one.id, one.incarnation) not in job.lacking]
+
+    def _suits(self, job: JobRecord, node: str, view: View) -> bool:
+        """Return whether a job should run on a node, rather than wait for another."""
+        if not (job.lacking or job.failed_on):
+            return True
+        function = self._jobs.function
+        hosts = self._may_have_task(job, view) or function.hosts  # If all lack it, the attempt is made, and fails.
+        if node not in hosts:
+            return False
+        if function.is_async:
+            return True
+        is_last_try = job.tries + 1 >= function.tries
+        better = better_hosts(job.failed_on, node, hosts, may_repeat_here=not is_last_try and function.device is None)
+        is_patient = self._jobs.now < self._head.aside.get(job.id, math.inf)
+        # A host that it has not tried gets a free process sooner or later, but an actor may hold a device for ever.
+        has_untried_host = function.device is None and any(other not in job.failed_on for other in better)
+        return not (better and (is_patient or has_untried_host))
+
+    @property
+    def next_impatience(self) -> float:
+        """The Unix time at which the next of the jobs that are aside becomes less particular."""
+        return min((time for time in self._head.aside.values() if time > self._jobs.now), default=math.inf)
+
+    def offers(self, view: View) -> Callable[[str], JobOffer]:
+        """Return a function that tells what a node could get, as long as the ledger does not change."""
+        free = self.free_slots
+        in_lines = self._jobs.lines.available(self._held_groups, self._jobs.function.per_group, free)
+        aside = [job for id in self._head.aside if free and self._has_room_in_group(job := self._items[id])]
+
+        def offer_for(node: str) -> JobOffer:
+            suspicions = [job.losses >= SUSPECT_AT for job in aside if self._suits(job, node, view)]
+            return JobOffer(min(in_lines + suspicions.count(False), free), any(suspicions))
+
+        return offer_for
+
+
+def better_hosts(failed_on: Sequence[str], here: str, hosts: Sequence[str], *, may_repeat_here: bool) -> list[str]:
+    """Return the hosts that a retry prefers to the node `here`: those on which it has failed least often.
+
+    A machine on which jobs fail at once always has a free process, so it would use up all their tries. If the job
+    `may_repeat_here`, its first failure on a node is taken for chance.
+    """
+    failures = Counter(failed_on)
+    fewest = min(failures[node] for node in hosts)
+    if fewest >= failures[here] or (may_repeat_here and failures[here] == 1):
+        return []
+    return [node for node in hosts if failures[node] == fewest]
+
+
+def _is_gone(node: str, holder: JobHolder, view: View) -> bool:
+    """Return whether a view has dropped a holder. One that it lacks may also have joined with a later view."""
+    member = view.member(node)
+    is_judged = view.lineage != holder.lineage or view.number >= holder.view
+    return is_judged and (member is None or member.incarnation != holder.incarnation)
+
+
+def _with_incarnation(node: str, incarnation: int) -> str:
+    return f"{node} {incarnation}"

@@ -1,0 +1,137 @@
+"""`LedgerItems`: reads the items of a ledger's row, and collects the changes for its next write."""
+
+from collections.abc import Collection, Iterable
+from itertools import batched
+from typing import TYPE_CHECKING
+
+from .head import LedgerHead
+from .keys import CALL, HEAD, OUTCOME, RECORD, events_key, ledger_row
+from .records import INLINE_BYTES, QUEUED, JobRecord
+
+if TYPE_CHECKING:
+    from ...durable.access.node_store import NodeStore
+
+PAGE = 256
+"""The most items in one read."""
+
+RECORDS_CACHED = 4096
+"""The most records of queued jobs that stay in memory, so that their start needs no read."""
+
+
+class LedgerItems:
+    """One reader's or the owner's view of a row. A job has one `JobRecord` in it, whoever asks.
+
+    Attributes:
+        changes: The items to write, and None for those to delete. Records are added by `take_changes`.
+    """
+
+    def __init__(self, store: NodeStore, function: str) -> None:
+        """`function` is the stored name."""
+        self.row = ledger_row(function)
+        self.changes: dict[str, bytes | None] = {}
+        self._store = store
+        self._records: dict[str, JobRecord] = {}
+        self._changed: dict[str, JobRecord] = {}
+        self._used: list[JobRecord] = []
+        """The records that were read or changed since the last write."""
+
+    # ---- reading ----
+
+    async def head(self) -> LedgerHead:
+        """Read the stored head."""
+        return LedgerHead.read(await self.value(HEAD))
+
+    async def value(self, key: str) -> bytes | None:
+        """Return an item, with the changes that are not saved yet."""
+        if key in self.changes:
+            return self.changes[key]
+        return (await self._store.find_items(self.row, [key])).get(key)
+
+    async def stored_range(self, prefix: str, after: str, most: float) -> list[tuple[str, bytes]]:
+        """Return up to `most` saved items whose keys begin with `prefix` and follow `after`."""
+        items: list[tuple[str, bytes]] = []
+        while len(items) < most:
+            size = int(min(most - len(items), PAGE))
+            page = [item for item in await self._store.items(self.row, after, size) if item[0].startswith(prefix)]
+            items += page
+            if len(page) < size:
+                break
+            after = page[-1][0]
+        return items
+
+    async def load(self, ids: Iterable[str]) -> None:
+        """Read the records of some jobs, unless they are in memory. `get` has them until the next write."""
+        keys = [RECORD + id for id in ids if id not in self._records]
+        for page in batched((key for key in keys if key not in self.changes), PAGE, strict=False):
+            for key, value in (await self._store.find_items(self.row, page)).items():
+                job = JobRecord.read(key[1:], value)
+                self._used.append(self._records.setdefault(job.id, job))
+
+    def get(self, id: str) -> JobRecord | None:
+        """Return a record that is in memory. After `load`, None means that there is no such job."""
+        return self._records.get(id)
+
+    def __getitem__(self, id: str) -> JobRecord:
+        """Return the record of a job that is held or was loaded, and is known to exist."""
+        return self._records[id]
+
+    async def call_of(self, job: JobRecord) -> bytes | None:
+        """Return a job's encoded arguments, unless they are no longer kept."""
+        return await self.value(CALL + job.id) if job.has_large_call else job.call
+
+    async def outcome_of(self, job: JobRecord) -> bytes | None:
+        """Return a job's encoded result or exception, if it has one."""
+        return await self.value(OUTCOME + job.id) if job.has_large_outcome else job.outcome
+
+    # ---- changing ----
+
+    def save(self, job: JobRecord) -> None:
+        """Have the next write store a record, as it is by then."""
+        self._records[job.id] = job
+        self._changed[job.id] = job
+
+    def set_call(self, job: JobRecord, call: bytes | None) -> None:
+        """Replace a job's arguments."""
+        is_large = call is not None and len(call) > INLINE_BYTES
+        if is_large or job.has_large_call:
+            self.changes[CALL + job.id] = call if is_large else None
+        job.call = None if is_large else call
+        job.has_large_call = is_large
+
+    def set_outcome(self, job: JobRecord, outcome: bytes | None, error: str | None) -> None:
+        """Replace a job's result, or its exception and the text of that."""
+        is_large = outcome is not None and len(outcome) > INLINE_BYTES
+        if is_large or job.has_large_outcome:
+            self.changes[OUTCOME + job.id] = outcome if is_large else None
+        job.outcome = None if is_large else outcome
+        job.has_large_outcome = is_large
+        job.error = error
+
+    def delete(self, job: JobRecord) -> None:
+        """Delete a record, and the items that have the job's values."""
+        self.set_call(job, None)
+        self.set_outcome(job, None, None)
+        self.changes.update(dict.fromkeys(events_key(job.id, page) for page in range(job.pages)))
+        self.changes[RECORD + job.id] = None
+        self._records.pop(job.id, None)
+        self._changed.pop(job.id, None)
+
+    def take_changes(self) -> dict[str, bytes | None]:
+        """Return all that the next write must store, and begin the one after it."""
+        changes = self.changes
+        for id, job in self._changed.items():
+            changes[RECORD + id] = job.encoded()
+        self._used += self._changed.values()
+        self._changed = {}
+        self.changes = {}
+        return changes
+
+    def trim(self, pinned: Collection[str]) -> None:
+        """After a write, forget the records that will not be needed soon. The `pinned` ones stay in any case."""
+        records = self._records
+        for job in self._used:
+            if job.status != QUEUED and records.get(job.id) is job:
+                del records[job.id]
+        self._used.clear()
+        if len(records) > RECORDS_CACHED + len(pinned):
+            self._records = {id: records[id] for id in pinned}

@@ -1,0 +1,482 @@
+"""`JobLedger`: one node's time as the owner of a function's jobs. It needs only a claim, writes and reads of items.
+
+It works in *steps*. A step applies all requests that have arrived and all that is due, makes one write, and then
+answers. Memory is changed before the write, so after any failure the ledger is thrown away and loaded again. The row's
+version fences it: two nodes that both believe that they own it do no harm.
+"""
+
+import asyncio
+import math
+import os
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+
+from ringcast._timing.clock import monotonic
+from ringcast._timing.yielding import pause
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, RingcastError, StoreError, Unreachable
+
+from ...flow.wakeup import Signal
+from ...stores import Write, enqueued_items
+from .exchanges import ExchangeReply, JobExchange, JobOffer
+from .expiry import JobExpiry
+from .head import LedgerHead
+from .holders import JobHolders
+from .items import PAGE, LedgerItems
+from .keys import GROUP, HEAD, JobList
+from .lifecycle import JobLifecycle
+from .lines import JobLines
+from .outgoing import OutgoingDeliveries
+from .records import CANCELLED, ENDED, JobRecord, NewJob, decode, encode
+from .schedule import JobSchedule
+from .sent_jobs import SentJobs
+
+if TYPE_CHECKING:
+    from ....discovery.member import View
+    from ..function import HostedFunction
+    from ..service import JobService
+
+PAYLOAD = encode([1, None, []])
+"""The payload of a ledger's row. All its state is in items, which are all that a reader needs."""
+
+WATCH_SECONDS = 10.0
+"""For how long one request waits for news of a job."""
+
+type JobChange = Literal["cancel", "force", "retry", "drop", "erase", "handled"]
+"""``force`` cancels without waiting for the attempt to stop. ``drop`` removes a job that waits for an operator, and
+``erase`` any job. ``handled`` says that a caller has got a failed job's error."""
+
+
+class JobState(NamedTuple):
+    """A job's id and encoded record, and the node and the token of its grant if it is running."""
+
+    id: str
+    record: bytes
+    grant: Sequence[Any] | None
+
+
+class _Request(NamedTuple):
+    """`stage` is awaited in the next step, once the records of `ids` are loaded. It returns the answer."""
+
+    ids: Sequence[str]
+    stage: Callable[[], Awaitable[Any]]
+    answer: asyncio.Future[Any]
+
+
+class _Watcher(NamedTuple):
+    """Waits for a job's end or for its further items. If it `hears`, its caller will get the job's error."""
+
+    news: asyncio.Future[None]
+    hears: bool
+
+
+class JobLedger:
+    """The owner of one function's jobs. Its requests may be repeated.
+
+    Attributes:
+        function: The latest definition of the function.
+        is_loaded: Whether the attributes `jobs`, `holders` and `schedule` exist.
+        is_closed: Whether it has failed or moved. Its memory may then be ahead of the store.
+    """
+
+    jobs: JobLifecycle
+    holders: JobHolders
+    schedule: JobSchedule
+    _expiry: JobExpiry
+    _sent: SentJobs
+    _outgoing: OutgoingDeliveries
+
+    def __init__(self, service: JobService, function: HostedFunction) -> None:
+        self.function = function
+        self.is_loaded = False
+        self.is_closed = False
+        self._service = service
+        self._host = service.host
+        self._items = LedgerItems(service.store, function.stored_name)
+        self._head = LedgerHead()
+        self._version = 0
+        self._saved_progress: tuple[Any, ...] = ()
+
+        self._requests: list[_Request] = []
+        self._exchanges: list[tuple[JobExchange, asyncio.Future[Any]]] = []
+        self._watchers: defaultdict[str, list[_Watcher]] = defaultdict(list)
+        self._offered: dict[str, JobOffer] = {}
+        """What each node has last heard. One that knows of waiting jobs asks by itself when it has room."""
+        self._to_tell: set[str] = set()
+        """The nodes that must ask after the next write, because their attempts are cancelled."""
+        self._blocked_after: str | None = JobList.BLOCKED
+        """Where the present review of the blocked jobs goes on."""
+        self._woken = Signal()
+        self._has_news = True
+        self._is_stepping = False
+        self._has_new_surroundings = True
+        self._task = self._host.background(self._serve())
+
+    # ---- requests ----
+
+    async def exchange(self, *parts: Any) -> tuple[Any, ...]:
+        """Take a runner's `JobExchange`, and return the `ExchangeReply`."""
+        answer: asyncio.Future[tuple[Any, ...]] = self._host.loop.create_future()
+        self._exchanges.append((JobExchange(*parts), answer))
+        self._wake()
+        return await answer
+
+    async def enqueue(self, jobs: Sequence[Sequence[Any]]) -> list[tuple[Any, ...]]:
+        """Save each `NewJob` whose id has no job yet. Return the `JobState` of each id."""
+        new_jobs = [NewJob(*parts) for parts in jobs]
+
+        async def stage() -> list[tuple[Any, ...]]:
+            return [self._state_of(self.jobs.admit(new)) for new in new_jobs]
+
+        return await self._request([new.id for new in new_jobs], stage)
+
+    async def look_up(self, ids: Sequence[str]) -> tuple[list[tuple[Any, ...]], bool]:
+        """Return the `JobState` of each id that has a job, even an expired one, and whether sent jobs are backed up."""
+
+        async def stage() -> tuple[list[tuple[Any, ...]], bool]:
+            return [self._state_of(job) for job in map(self._items.get, ids) if job], self._sent.has_backlog
+
+        return await self._request(ids, stage)
+
+    async def watch(self, id: str, pages: int | None, hears: bool) -> tuple[list[tuple[Any, ...]], bool]:
+        """Like `look_up`, after waiting a while for the job to end, or to have more `pages` of emitted items."""
+        watcher = _Watcher(self._host.loop.create_future(), hears)
+        self._watchers[id].append(watcher)
+        try:
+            states, has_backlog = await self.look_up([id])
+            job = JobRecord.read(id, states[0][1]) if states else None
+            if job is None or job.status in ENDED or (pages is not None and job.pages > pages):
+                return states, has_backlog
+            await asyncio.wait([watcher.news], timeout=WATCH_SECONDS)
+            return await self.look_up([id])
+        finally:
+            self._watchers[id].remove(watcher)
+            if not self._watchers[id]:
+                del self._watchers[id]
+
+    async def change(self, ids: Sequence[str], change: JobChange) -> list[bool | None]:
+        """Change some jobs. Return for each whether its status has allowed that, or None if it is unknown."""
+
+        async def stage() -> list[bool | None]:
+            jobs = [self._items.get(id) for id in ids]
+            return [None if job is None else await self._change(job, change) for job in jobs]
+
+        return await self._request(ids, stage)
+
+    async def pause(self, is_paused: bool) -> None:
+        """Stop or continue granting jobs."""
+
+        def stage() -> None:
+            self._head.is_paused = is_paused
+
+        await self._in_next_write(stage)
+
+    async def expect_sent(self) -> None:
+        """Look for the jobs that applications have sent."""
+        if self.is_loaded:
+            self._sent.expect()
+            self._wake()
+
+    def redefine(self, function: HostedFunction) -> None:
+        """Follow a new definition of the function, as from a notebook or a reload."""
+        self.function = function
+        self.surroundings_changed()
+
+    def surroundings_changed(self) -> None:
+        """Look at the view and the code again."""
+        self._has_new_surroundings = True
+        self._wake()
+
+    def clock_changed(self) -> None:
+        """Look at the timers and the schedule again, because the wall clock has jumped."""
+        if self.is_loaded:
+            self._wake()
+
+    def close(self, cause: Exception) -> None:
+        """Stop serving. Those who wait ask again."""
+        self.is_closed = True
+        if self._task is not asyncio.current_task():
+            self._task.cancel()
+        if self.is_loaded:
+            self._outgoing.close()
+        for answer in [request.answer for request in self._requests] + [answer for _, answer in self._exchanges]:
+            if not answer.done():
+                answer.set_exception(self._refusal(cause))
+        for watchers in self._watchers.values():
+            for watcher in watchers:
+                watcher.news.cancel()
+
+    def _refusal(self, cause: Exception) -> Exception:
+        if isinstance(cause, StoreError):
+            return cause  # Callers tell an absent lender or a full disk by it.
+        what = f"the ledger of {self.function.stored_name} on node {self._host.node_id} has closed: {cause}"
+        return Unreachable(what, certainty=MAYBE_EXECUTED, node=self._host.node_id)
+
+    async def _request[R](self, ids: Sequence[str], stage: Callable[[], Awaitable[R]]) -> R:
+        if self.is_closed:
+            raise self._refusal(RuntimeError("it has moved or failed"))
+        answer: asyncio.Future[R] = self._host.loop.create_future()
+        self._requests.append(_Request(ids, stage, answer))
+        self._wake()
+        return await answer
+
+    async def _in_next_write(self, stage: Callable[[], None]) -> None:
+        async def call() -> None:
+            stage()
+
+        await self._request((), call)
+
+    def _wake(self) -> None:
+        self._has_news = True
+        self._woken()
+
+    def _state_of(self, job: JobRecord) -> tuple[Any, ...]:
+        return tuple(JobState(job.id, job.encoded(), self.holders.grants.get(job.id)))
+
+    async def _change(self, job: JobRecord, change: JobChange) -> bool:
+        jobs = self.jobs
+        if change == "handled":
+            return jobs.mark_handled(job)
+        if change == "retry":
+            return jobs.retry(job)
+        is_cancellation = change in ("cancel", "force")
+        if (is_cancellation and job.status in ENDED) or (change == "drop" and job.listed_in is not JobList.FAILED):
+            return False
+
+        grant = self.holders.grants.get(job.id)
+        if grant is None:
+            await jobs.withdraw(job)
+        else:
+            self._to_tell.add(grant[0])
+            if change == "cancel":
+                self.holders.cancel(job)
+                return True
+            self.holders.revoke(job)
+        if is_cancellation:
+            jobs.end(job, CANCELLED)
+        else:
+            jobs.wake_parents(job)
+            jobs.changed.append(job)
+            self._items.delete(job)
+        return True
+
+    # ---- the loop ----
+
+    @property
+    def next_due(self) -> float:
+        """The Unix time at which it has work without a request."""
+        if not self.is_loaded:
+            return math.inf
+        scheduled = math.inf if self._host.is_leaving else self.schedule.due
+        return min(self._head.next_timer, scheduled, self.holders.next_impatience)
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether it has work that needs no time to pass, and no other node to return."""
+        if self.is_closed:
+            return False
+        if self._has_news or self._is_stepping or not self.is_loaded:
+            return True
+        is_delivering = bool(self._head.outgoing) and not self._outgoing.is_stuck
+        return is_delivering or self.next_due <= self._host.wall_clock.now()
+
+    def _seconds_until_due(self) -> float:
+        clock = self._host.wall_clock
+        return min(self.next_due - clock.now(), self._head.next_sweep - clock.earliest())
+
+    async def _serve(self) -> None:
+        try:
+            await self._load()
+            while True:
+                while not self._has_news and (seconds := self._seconds_until_due()) > 0:
+                    await self._woken.wait(monotonic() + seconds)
+                self._has_news = False
+                self._is_stepping = True
+                await self._step()
+                self._is_stepping = False
+                if self._has_news:
+                    await pause()  # A store in memory may never suspend a step.
+        except Exception as error:
+            if not isinstance(error, RingcastError):
+                self._host.log.exception("the ledger of a job has failed", job=self.function.stored_name)
+            self.close(error)
+            self._service.reopen_later()
+
+    @property
+    def _view(self) -> View:
+        view = self._host.view
+        assert view is not None, "a ledger has an owner only under a view"
+        return view
+
+    async def _load(self) -> None:
+        service = self._service
+        items = self._items
+        await self._host.lease_watch.permit()
+        view = self._view
+        claimed = await service.store.claim(self.function.actor_class.actor, items.row, view.lineage, view.number)
+        if claimed is None:
+            raise Unreachable("a node with a newer view has claimed it", certainty=NOT_SENT)
+        self._version = claimed.ver
+        groups: list[tuple[str, bytes]] = []
+        if claimed.payload is not None:
+            self._head = await items.head()
+            await items.load([*self._head.grants(), *self._head.aside])
+            if self._head.waiting_times.periods:
+                groups = await items.stored_range(GROUP, GROUP, math.inf)
+
+        name = self.function.stored_name
+        self.jobs = JobLifecycle(self.function, items, self._head, JobLines(items, self._head, groups))
+        self.holders = JobHolders(self.jobs)
+        self.schedule = JobSchedule(self.jobs, self._host.log)
+        self._expiry = JobExpiry(self.jobs, service.store)
+        self._sent = SentJobs(service.store, name)
+        self._outgoing = OutgoingDeliveries(service, name, items, self._head, self._in_next_write)
+        self._saved_progress = self._progress
+        self._sent.expect()
+        # The answer that had granted a job, or the news of a cancellation, may have been lost with the former owner.
+        self._to_tell = {node for node, holder in self._head.holders.items() if holder.jobs}
+        self.is_loaded = True
+
+    async def _step(self) -> None:
+        """Apply all requests, and all that is due, in one write. The order is that which the parts ask for."""
+        jobs = self.jobs
+        requests = list(self._requests)
+        exchanges = list(self._exchanges)
+        view = self._view
+        jobs.now = self._host.wall_clock.now()
+        jobs.function = self.function
+        await jobs.fire_timers()
+        await self._expiry.continue_if_due(self._host.wall_clock.earliest())
+        if self._has_new_surroundings:
+            await self._follow_surroundings(view)
+
+        settled = [one for one in exchanges if await self._settle(*one, view)]
+        grants = [await self.holders.grant(exchange, view) for exchange, _ in settled]
+
+        sent = await self._sent.next_page(self.function)
+        await self._items.load([*(new.id for new in sent.values()), *(id for one in requests for id in one.ids)])
+        for new in sent.values():
+            jobs.admit(new)
+        await self._review_blocked()
+        if not self._host.is_leaving:
+            await self.schedule.tick_if_due(self._host.wall_clock.latest())
+        answers = [await request.stage() for request in requests]
+
+        await self._write(list(sent))
+        del self._requests[: len(requests)]
+        del self._exchanges[: len(exchanges)]
+        offer_for = self.holders.offers(view)
+        for (exchange, answer), granted in zip(settled, grants, strict=True):
+            _resolve(answer, tuple(self._reply(exchange, granted, offer_for(exchange.node))))
+        for request, value in zip(requests, answers, strict=True):
+            _resolve(request.answer, value)
+        self._announce(offer_for)
+        self._items.trim(self.holders.grants.keys() | self._head.aside.keys())
+        self._has_news |= self._sent.is_due or self._blocked_after is not None
+
+    async def _follow_surroundings(self, view: View) -> None:
+        self._has_new_surroundings = False
+        self._offered.clear()
+        self._blocked_after = JobList.BLOCKED
+        await self.holders.release_lost(view)
+        self.schedule.follow_code()
+
+    async def _settle(self, exchange: JobExchange, answer: asyncio.Future[Any], view: View) -> bool:
+        """Apply a runner's reports, or refuse its request and return False."""
+        try:
+            self.holders.check_sender(exchange, view)
+        except Unreachable as refusal:
+            if not answer.done():
+                answer.set_exception(refusal)
+            return False
+        await self.holders.settle(exchange)
+        return True
+
+    async def _review_blocked(self) -> None:
+        """Go on looking for the blocked jobs that fit this node's code."""
+        if self._blocked_after is None:
+            return
+        has_blocked = JobList.BLOCKED in self._head.counts
+        entries = await self._items.stored_range(JobList.BLOCKED, self._blocked_after, PAGE) if has_blocked else []
+        self._blocked_after = entries[-1][0] if len(entries) == PAGE else None
+        await self.jobs.unblock([id for _, value in entries for id in decode(value)])
+
+    @property
+    def _progress(self) -> tuple[Any, ...]:
+        """Those parts of the head that can change without any item."""
+        head = self._head
+        return head.stamp, head.schedule, head.next_timer, head.next_sweep, head.is_paused
+
+    async def _write(self, sent_keys: Sequence[str]) -> None:
+        """Save the changes, and delete the messages of the jobs that were sent, in one transaction."""
+        head = self._head
+        self.jobs.stage()
+        changes = self._items.take_changes()
+        progress = self._progress
+        if not (changes or sent_keys or progress != self._saved_progress):
+            return  # Only the number of a holder's request may have changed, and that request has got nothing.
+        changes[HEAD] = head.encoded()
+        deleted = tuple((key, False) for key in sent_keys)
+        items = tuple(changes.items())
+        write = Write(
+            self._items.row,
+            self._version,
+            os.urandom(16),
+            1,
+            PAYLOAD,
+            None,
+            (),
+            None,
+            items,
+            enqueued_items.ROW,
+            deleted,
+        )
+        await self._service.store.write(write)
+        self._version += 1
+        self._saved_progress = progress
+
+    # ---- after a write ----
+
+    def _reply(self, exchange: JobExchange, grants: list[tuple[Any, ...]], offer: JobOffer) -> ExchangeReply:
+        holder = self._head.holders[exchange.node]
+        revoked = [token for token in exchange.tokens if token not in holder.jobs] + holder.cancelled
+        # A request in the same step may have taken a job that was just granted.
+        grants = [grant for grant in grants if grant[1] in holder.jobs]
+        self._offered[exchange.node] = offer
+        self._to_tell.discard(exchange.node)
+        failed = [(token, self._is_heard(job)) for token, job in self.holders.failed.get(exchange.node, ())]
+        return ExchangeReply(grants, revoked, tuple(offer), failed)
+
+    def _is_heard(self, job: JobRecord) -> bool:
+        """Return whether a caller is about to get a failed job's error."""
+        return bool(job.parents) or any(watcher.hears for watcher in self._watchers.get(job.id, ()))
+
+    def _announce(self, offer_for: Callable[[str], JobOffer]) -> None:
+        """Tell watchers, runners and operators what the write has saved."""
+        jobs = self.jobs
+        for job in self.holders.lost:
+            self.function.log_lost_job(job)
+        for job in jobs.ended:
+            self._service.count_end(self.function, job)
+        for job in jobs.changed if self._watchers else ():
+            for watcher in self._watchers.get(job.id, ()):
+                _resolve(watcher.news, None)
+        jobs.changed.clear()
+        jobs.ended.clear()
+        self.holders.lost.clear()
+        self.holders.failed.clear()
+        self._outgoing.start()
+
+        for node in sorted({*self.function.hosts, *self._to_tell}):
+            offer = offer_for(node)
+            known = self._offered.get(node, JobOffer())
+            is_news = (offer.jobs and not known.jobs) or offer.has_suspect > known.has_suspect
+            if is_news or node in self._to_tell:
+                self._offered[node] = offer
+                self._service.tell_runner(node, self.function, offer)
+        self._to_tell.clear()
+
+
+def _resolve[R](answer: asyncio.Future[R], value: R) -> None:
+    if not answer.done():  # Its caller may have given up.
+        answer.set_result(value)
