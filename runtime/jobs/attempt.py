@@ -44,7 +44,7 @@ from .definition import defined_jobs
 from .failure_log import failure_fields, lines_of_job, log_failed_job, report_in_worker
 from .ledger.exchanges import AttemptResult, JobGrant
 from .ledger.keys import CALL, ledger_row
-from .ledger.records import BLOCKED, DONE, FAILED, QUEUED, WAITING, encode
+from .ledger.records import BLOCKED, DONE, ENDED, FAILED, QUEUED, WAITING, encode
 from .one_attempt import AttemptFacts, AttemptScope, FailureDetails, attempt_in_worker, look_up_task, sentry_tags
 from .sending import encode_call
 
@@ -54,11 +54,9 @@ if TYPE_CHECKING:
     from .function import HostedFunction
     from .runner import JobRunner
 
-PAUSE_WITHOUT_TASK = 0.2
-"""Seconds for which a job waits after a node has lacked its task."""
-
 _DEFAULT_BACKOFF = Backoff()
 _HANDED_BACK = AttemptResult(QUEUED)
+_FOR_ANOTHER_HOST = AttemptResult(QUEUED, lacks_code=True)
 
 
 class AttemptCell(Cell):
@@ -70,8 +68,8 @@ class AttemptCell(Cell):
 
     @property
     def is_registered(self) -> bool:
-        """Whether the attempt is under way."""
-        return not self.has_ended
+        """Whether the attempt is under way, or has left tasks behind."""
+        return not self.has_ended or bool(self.tasks)
 
     def is_running(self, turn: int) -> bool:
         """Return whether a turn runs. The attempt is the first."""
@@ -169,9 +167,12 @@ class JobAttempt:
         set_turn(None)
         cell = self.cell
         cell.has_ended = True
-        cell.actor = None
-        if cell.tasks:
-            cancel_tasks(cell)
+        if cell.tasks and result.status in ENDED:
+            self._runner.cells_with_tasks.add(cell)  # They may finish. Others would overlap with the next attempt.
+        else:
+            cell.actor = None
+            if cell.tasks:
+                cancel_tasks(cell)
         if cell.timers:
             cell.cancel_timers()
         if result.status == FAILED:
@@ -198,6 +199,8 @@ class JobAttempt:
         try:
             args, kwargs = self.function.arguments(call)
         except Exception as error:
+            if grant.has_other_host:  # In a deployment, that may have the code which has enqueued it.
+                return _FOR_ANOTHER_HOST
             return self._blocked(f"its arguments do not fit its handler: {error}")
         self.django_task = task_field(self._job.actor_class, args).get("task")
 
@@ -211,7 +214,7 @@ class JobAttempt:
         if self.place is None:
             await self._runner.wait_for_loop()
         elif not await self._reserve_process():
-            return AttemptResult(WAITING, delay=PAUSE_WITHOUT_TASK, lacks_task=True)
+            return _FOR_ANOTHER_HOST
         set_turn(Turn(self.cell, 1, envelope))
         return await self._call(envelope)
 
@@ -236,7 +239,7 @@ class JobAttempt:
         await self._reserve()
         task = self.django_task
         has_task = self._job._has_task
-        if task is None or has_task is None or not self.grant.checks_task or task in self._runner.present_tasks:
+        if task is None or has_task is None or not self.grant.has_other_host or task in self._runner.present_tasks:
             return True
         assert self._reservation is not None
         time_limit = asyncio.timeout(self._job._policy.timeout)
@@ -329,7 +332,7 @@ class JobAttempt:
                 raise  # The function itself has raised it.
         number = self.grant.tries + 1
         what = (
-            f"{self.cell.name}.{JOB_HANDLER}: try {number} of the job has not ended within its timeout of {seconds} s"
+            f"{self.cell.name}.{JOB_HANDLER}: try {number} of its step {JOB_HANDLER!r} has not ended within its timeout of {seconds} s"
         )
         raise self.cell.error(CallTimeout, self.function.handler, what, MAYBE_EXECUTED)
 
@@ -365,7 +368,7 @@ class JobAttempt:
         try:
             encoded = encode_item(self._store, item, self._emitted_bytes, self._emitted_bytes + self.grant.event_bytes)
         except CodecError as refusal:
-            raise CodecError(f"the job {self.cell.name} emits {refusal}") from None
+            raise CodecError(f"{self.cell.name}.{JOB_HANDLER}: its step {JOB_HANDLER!r} emits {refusal}") from None
         self._emitted_bytes += len(encoded) + OVERHEAD
         self.items.append(encoded)
         self._runner.on_items(self)

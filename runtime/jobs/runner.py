@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
@@ -19,6 +20,7 @@ from ringcast.errors import NOT_SENT, RingcastError, Unreachable
 
 from ...actors.messages import Message
 from ..activation.lifecycle.life import FENCED
+from ..activation.tasks.handler_tasks import cancel_tasks
 from ..flow.wakeup import Signal
 from ..transport import rpc
 from .attempt import JobAttempt
@@ -26,6 +28,7 @@ from .ledger.exchanges import AttemptReport, ExchangeReply, JobExchange, JobGran
 from .pacing import StartPacing
 
 if TYPE_CHECKING:
+    from ..activation.cell import Cell
     from ..workers.jobs.job_line import PlaceInLine
     from .function import HostedFunction
     from .service import JobService
@@ -56,6 +59,7 @@ class JobRunner:
 
     Attributes:
         attempts: Those whose results are not saved yet, by token.
+        cells_with_tasks: Those of the jobs that have ended, and have left tasks behind.
         present_tasks: For a task queue, the tasks that a process of this node has found.
     """
 
@@ -64,6 +68,7 @@ class JobRunner:
         self.store = service.store
         self.function = function
         self.attempts: dict[int, JobAttempt] = {}
+        self.cells_with_tasks: WeakSet[Cell] = WeakSet()
         self.present_tasks: set[str] = set()
         self.pacing = StartPacing()
         self._service = service
@@ -110,6 +115,9 @@ class JobRunner:
             attempt.on_saved(None)
             self.host.job_attempts.pop(attempt.cell, None)
         self.attempts.clear()
+        for cell in list(self.cells_with_tasks):
+            cell.life.cut(FENCED)
+            cancel_tasks(cell)
 
     # ---- for attempts ----
 

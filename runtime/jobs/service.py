@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 OWNER_KEY = "ledger"
 """A ledger is on the node to which the ring of its function's hosts assigns this key. That node has the code."""
 
-HAND_BACK_SECONDS = 2.0
+HAND_BACK_SECONDS = 1.0
 """For how long a leaving node waits to hand back the jobs that have outlasted its drain."""
 
 DRAIN_POLL = 0.02

@@ -3,7 +3,8 @@
 * `records` is what is stored of a job, `keys` says where, and `head` is the rest of the ledger's state.
 * `items` reads them, and collects the changes for one write.
 * `lines` decides which queued job is next, and `lifecycle` takes a job from one status to another.
-* `holders` grants jobs to the nodes that ask, and takes their outcomes. `exchanges` has those messages.
+* `holders` grants jobs to the nodes that ask, and takes their outcomes. `exchanges` has those messages, and
+  `node_rests` keeps a broken node from failing them all.
 * `sent_jobs` takes in what applications have sent, `schedule` adds the scheduled jobs, `outgoing` delivers follow-ups
   and wakes workflows, and `expiry` removes what is no longer kept.
 * `owner` runs all of that on the one node that writes the row.

@@ -21,7 +21,7 @@ class JobGrant(NamedTuple):
         tries: How many tries the job has used.
         is_suspect: Whether no other such job may run on the node meanwhile.
         has_lost_node: Whether the ledger wants to hear once the attempt has run for long.
-        checks_task: Whether the job is to be handed back if this node lacks its task, because another may have it.
+        has_other_host: Whether another node may have code that fits the job, if this one's does not.
         definition: For a function that is sent by value, the name and the pickle of its class.
     """
 
@@ -36,7 +36,7 @@ class JobGrant(NamedTuple):
     event_bytes: int = 0
     is_suspect: bool = False
     has_lost_node: bool = False
-    checks_task: bool = False
+    has_other_host: bool = False
     definition: Sequence[Any] | None = None
 
 
@@ -51,7 +51,7 @@ class AttemptResult(NamedTuple):
         delay: For how many seconds a ``waiting`` job waits.
         result_stamp: See `JobRecord`.
         follow_ups: The stored name of the function, and the `NewJob`, for each job that it has enqueued.
-        lacks_task: Whether it is handed back because this node's code lacks its task.
+        lacks_code: Whether it is handed back because this node's code does not fit its arguments, or lacks its task.
     """
 
     status: RunStatus
@@ -61,7 +61,7 @@ class AttemptResult(NamedTuple):
     delay: float = 0.0
     result_stamp: int = 0
     follow_ups: Sequence[Sequence[Any]] = ()
-    lacks_task: bool = False
+    lacks_code: bool = False
 
 
 class AttemptReport(NamedTuple):

@@ -4,7 +4,7 @@ A holder is saved before its attempt starts. It loses a job only by its own word
 incarnation, by which time its lease has ended. So no two attempts of a job overlap.
 
 A job that the asking node should not run is set *aside* for the others. That is one which keeps failing on that node,
-one whose task its code lacks, and a *suspect*: a job that has been on several lost nodes, and may be crashing them. A
+one that its code does not fit, and a *suspect*: a job that has been on several lost nodes, and may be crashing them. A
 node runs one suspect at a time, so that the jobs which had only shared those nodes do not fail with the culprit.
 """
 
@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Any
 from ringcast.errors import NOT_SENT, Unreachable
 
 from .exchanges import AttemptReport, AttemptResult, JobExchange, JobGrant, JobOffer
-from .head import JobHolder, add_count
+from .head import SECOND, JobHolder, add_count
 from .items import PAGE
 from .keys import NO_GROUP
 from .lifecycle import JobLifecycle
+from .node_rests import NodeRests
 from .records import BLOCKED, CANCELLED, DONE, FAILED, QUEUED, WAITING, JobRecord
 
 if TYPE_CHECKING:
@@ -36,6 +37,8 @@ ASIDE_MAX = 256
 
 PATIENCE = 30.0
 """Seconds for which a retry waits for a host on which it has failed too, or for another host's device."""
+
+PAUSE_WITHOUT_CODE = 1.0
 
 FAILED_NODES_KEPT = 32
 
@@ -55,6 +58,7 @@ class JobHolders:
         self.failed: dict[str, list[tuple[int, JobRecord]]] = {}
         self.lost: list[JobRecord] = []
         self._jobs = jobs
+        self._rests = NodeRests()
         self._head = jobs.head
         self._items = jobs.items
         self._held_groups = Counter(jobs.items[id].group for id in self.grants)
@@ -116,9 +120,12 @@ class JobHolders:
             job.add_attempt(*result.times)
         if is_cancelled:
             jobs.end(job, CANCELLED)
-        elif result.lacks_task:
+        elif result.lacks_code:
             job.lacking = [*job.lacking, _with_incarnation(node, holder.incarnation)][-FAILED_NODES_KEPT:]
-            jobs.enter(job, WAITING, result.delay)
+            if len(self._head.aside) < ASIDE_MAX:
+                jobs.hand_back(job)
+            else:  # This node would get it again at once.
+                jobs.enter(job, WAITING, PAUSE_WITHOUT_CODE)
         elif result.status == QUEUED:
             jobs.hand_back(job)
         elif result.status == BLOCKED:
@@ -132,6 +139,7 @@ class JobHolders:
 
     async def _use_try(self, job: JobRecord, result: AttemptResult, node: str, token: int) -> None:
         assert result.value is not None
+        self._rests.count(node, token / SECOND, self._jobs.now, has_failed=result.status != DONE)
         job.tries += 1
         job.outages = 0
         job.losses = 0
@@ -186,12 +194,13 @@ class JobHolders:
                 await self._jobs.fail(job, *self._jobs.function.failure_of_lost_nodes(job))
                 self.lost.append(job)
         del self._head.holders[node]
+        self._rests.forget(node)
 
     # ---- grants ----
 
     async def grant(self, exchange: JobExchange, view: View) -> list[tuple[Any, ...]]:
         """Give a node as many jobs as it has room for. Return the `JobGrant`s."""
-        wanted = min(exchange.room, self.free_slots)
+        wanted = int(min(exchange.room, self.free_slots, self._allowance(exchange.node)))
         takes_suspect = exchange.takes_suspect
         grants: list[tuple[Any, ...]] = []
 
@@ -236,16 +245,22 @@ class JobHolders:
             job.event_bytes,
             job.losses >= SUSPECT_AT,
             job.losses > 0,
-            job.task is not None and any(other != node for other in self._may_have_task(job, view)),
+            any(other != node for other in self._may_have_code(job, view)),
             function.definition_for(job),
         )
+
+    def _allowance(self, node: str) -> float:
+        """Return how many further jobs a node may get, in view of its failures."""
+        allowed = self._rests.allowed(node, self._jobs.function.hosts, self._jobs.now)
+        holder = self._head.holders.get(node)
+        return max(allowed - (0 if holder is None else len(holder.jobs)), 0)
 
     def _has_room_in_group(self, job: JobRecord) -> bool:
         per_group = self._jobs.function.per_group
         return per_group is None or job.group == NO_GROUP or self._held_groups[job.group] < per_group
 
-    def _may_have_task(self, job: JobRecord, view: View) -> Sequence[str]:
-        """Return the hosts that have not said that they lack a job's task."""
+    def _may_have_code(self, job: JobRecord, view: View) -> Sequence[str]:
+        """Return the hosts that have not said that their code does not fit a job."""
         hosts = self._jobs.function.hosts
         if not job.lacking:
             return hosts
@@ -257,7 +272,7 @@ class JobHolders:
         if not (job.lacking or job.failed_on):
             return True
         function = self._jobs.function
-        hosts = self._may_have_task(job, view) or function.hosts  # If all lack it, the attempt is made, and fails.
+        hosts = self._may_have_code(job, view) or function.hosts  # If all lack it, the attempt is made, and fails.
         if node not in hosts:
             return False
         if function.is_async:
@@ -270,9 +285,10 @@ class JobHolders:
         return not (better and (is_patient or has_untried_host))
 
     @property
-    def next_impatience(self) -> float:
-        """The Unix time at which the next of the jobs that are aside becomes less particular."""
-        return min((time for time in self._head.aside.values() if time > self._jobs.now), default=math.inf)
+    def next_change(self) -> float:
+        """The next Unix time at which a job that is aside becomes less particular, or a node's rest ends."""
+        times = [*self._head.aside.values(), *(self._rests.ends() if self._head.waiting_times.periods else ())]
+        return min((time for time in times if time > self._jobs.now), default=math.inf)
 
     def offers(self, view: View) -> Callable[[str], JobOffer]:
         """Return a function that tells what a node could get, as long as the ledger does not change."""
@@ -281,8 +297,10 @@ class JobHolders:
         aside = [job for id in self._head.aside if free and self._has_room_in_group(job := self._items[id])]
 
         def offer_for(node: str) -> JobOffer:
+            if not (allowance := self._allowance(node)):
+                return JobOffer()
             suspicions = [job.losses >= SUSPECT_AT for job in aside if self._suits(job, node, view)]
-            return JobOffer(min(in_lines + suspicions.count(False), free), any(suspicions))
+            return JobOffer(int(min(in_lines + suspicions.count(False), free, allowance)), any(suspicions))
 
         return offer_for
 

@@ -228,6 +228,7 @@ class JobLifecycle:
             if call is not None and self.function.fits(call):
                 self.enter(job, QUEUED)
                 job.error = None
+                job.lacking = ()
 
     # ---- emitted items ----
 

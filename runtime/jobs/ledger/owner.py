@@ -268,7 +268,7 @@ class JobLedger:
         if not self.is_loaded:
             return math.inf
         scheduled = math.inf if self._host.is_leaving else self.schedule.due
-        return min(self._head.next_timer, scheduled, self.holders.next_impatience)
+        return min(self._head.next_timer, scheduled, self.holders.next_change)
 
     @property
     def is_busy(self) -> bool:

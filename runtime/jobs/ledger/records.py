@@ -79,7 +79,7 @@ class JobRecord:
         definition: If its function is sent by value, the name on the wire of the definition that it was enqueued with.
         task: For a task queue, the path of the function that it runs.
         failed_on: The node of each of its latest failed attempts.
-        lacking: The nodes whose code has lacked its task, each with its incarnation.
+        lacking: The nodes whose code has not fitted it, each with its incarnation.
         losses: The nodes that were lost while it ran, since it last ran for long. They decide whether it fails.
         lost_nodes: All nodes that were lost while it ran, for reports.
         outages: How often in a row an attempt has met an outage that uses no try.
