@@ -14,15 +14,19 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 
+from ...actors.job_target import JOB_HANDLER
 from ...actors.ref import display, is_spawned
 from ..durable.access import scan
 from ..durable.durable_cell import DurableCell
 from ..durable.rows.row_items import AFTER_PARKED
 from ..durable.rows.row_names import actor_of_row
 from ..durable.workflows.history.records import STEP, as_text
+from ..jobs.ledger.keys import JobList
+from ..jobs.listing import JobListing
 
 if TYPE_CHECKING:
     from ..durable.workflows.lifecycle.run import WorkflowRun
+    from ..jobs.service import JobService
     from ..node.node import Node
 
 SURVEY_INTERVAL = 0.05
@@ -40,7 +44,8 @@ class WorkSurvey:
 
     Attributes:
         peers: The ids of the members that have the store, and so may have work too.
-        delivered: How many sent messages it has delivered since its start, plus its requests to job queues.
+        delivered: How many sent messages it has delivered since its start, plus a number that grows with each
+            change of its queues and ledgers.
         unfinished: A line for each piece of work that is under way.
         failed: A line for each message or run that will not continue without an operator.
     """
@@ -126,7 +131,34 @@ async def survey_node(node: Node) -> WorkSurvey:
     for cell in node._host.walk():
         if isinstance(cell, DurableCell):
             survey.unfinished += _work_of_actor(cell)
+    try:
+        await _add_jobs(survey, node._parts.jobs)
+    except StoreError as error:
+        survey.unfinished.append(str(error))
     return survey
+
+
+async def _add_jobs(survey: WorkSurvey, service: JobService) -> None:
+    """Add the jobs that run on a node, and those in its ledgers."""
+    if service.is_busy:
+        survey.unfinished.append("a job is on its way to its queue or to a node")
+    survey.unfinished += [f"{cell.name}.{JOB_HANDLER} is running" for cell in service.host.job_attempts]
+    for name, ledger in list(service.ledgers.items()):
+        listing = JobListing(service.host, service.store, name)
+        head = await listing.head()
+        survey.delivered += head.stamp
+        # A device may be held for ever, so those who wait for one count as waiting.
+        if head.waiting_times.periods and not head.is_paused and ledger.function.device is None:
+            survey.unfinished.append(f"{head.waiting_times.total} job(s) of {name} are queued")
+        for target, count in head.outgoing.items():
+            survey.unfinished.append(f"{count} message(s) of {name} have not reached the {target}")
+        for listed, lines, verb in (
+            (JobList.RETRYING, survey.unfinished, " is retrying after"),
+            (JobList.FAILED, survey.failed, ":"),
+            (JobList.BLOCKED, survey.failed, ":"),
+        ):
+            jobs = await listing.newest_in(head, listed, _PAGE) if listed in head.counts else []
+            lines += [f"{display(name, job.id)}.{JOB_HANDLER}{verb} {job.error}" for job in jobs]
 
 
 async def _due_inactive_actors(node: Node) -> list[str]:
