@@ -1,4 +1,4 @@
-"""Watches the activations and the worker processes of plain-function jobs in a simulated cluster.
+"""Watches the worker processes of plain-function jobs in a simulated cluster.
 
 A simulated function runs in an instant, so it cannot record by itself what overlaps with it.
 """
@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 from unittest import mock
 
 from ringcast.runtime.activation.cell import Cell
-from ringcast.runtime.activation.placement.ownership import NOT_ADMITTED, PINNED, PartitionOwnership
 from ringcast.runtime.workers.jobs.job_workers import Reservation
 from ringcast.testing import Cluster, ClusterNode
 
@@ -41,9 +40,8 @@ class JobProbe:
 
     cluster: Callable[[], Cluster]
     on_attempt: Callable[[Cell, list[Cell]], None] = lambda cell, others: None
-    moves: int = 0
-    second_activations: list[str] = field(default_factory=list[str])
-    _latest: dict[str, OnNode] = field(default_factory=dict[str, OnNode])
+    overlaps: list[str] = field(default_factory=list[str])
+    """The jobs that have begun an attempt while another of theirs was under way."""
     _attempts: list[OnNode] = field(default_factory=list[OnNode])
 
     def _here(self, cell: Cell) -> OnNode:
@@ -51,33 +49,15 @@ class JobProbe:
         assert isinstance(node, ClusterNode)
         return OnNode(cell, node, node.starts)
 
-    def _admitted(self, cell: Cell) -> None:
-        self.moves += cell.partition == PINNED
-        earlier = self._latest.get(cell.name)
-        later = self._latest[cell.name] = self._here(cell)
-        if earlier is None or earlier.cell is cell or earlier.cell.partition == NOT_ADMITTED:
-            return
-        # A host redelivers the messages of a cell that it removes before it resets the cell's partition. That cell has
-        # no actor and no task any more. On another node, no activation may start even then.
-        if earlier.cell.host is cell.host and not earlier.cell.is_registered:
-            return
-        if earlier.is_alive and earlier.node.has_lease:
-            self.second_activations.append(f"{cell.name} on {later.node.name} and {earlier.node.name}")
-
     @contextlib.contextmanager
     def watching(self) -> Generator[None]:
-        real_enter = PartitionOwnership.enter
         real_run = Reservation.run
-
-        def enter(ownership: PartitionOwnership, cell: Cell) -> bool:
-            is_admitted = real_enter(ownership, cell)
-            if is_admitted and cell.actor_class.is_plain_job:
-                self._admitted(cell)
-            return is_admitted
 
         async def run(reservation: Reservation, *args: Any, **options: Any) -> Any:
             attempt = self._here(reservation._cell)
             others = [other.cell for other in self._attempts if other.is_alive and not other.is_suspended]
+            if any(other.name == attempt.cell.name for other in others):
+                self.overlaps.append(f"{attempt.cell.name} on {attempt.node.name}")
             self.on_attempt(attempt.cell, others)
             self._attempts.append(attempt)
             try:
@@ -85,5 +65,5 @@ class JobProbe:
             finally:
                 self._attempts.remove(attempt)
 
-        with mock.patch.object(PartitionOwnership, "enter", enter), mock.patch.object(Reservation, "run", run):
+        with mock.patch.object(Reservation, "run", run):
             yield

@@ -64,7 +64,7 @@ def probes() -> Generator[None]:
         mock.patch.object(recovery, "queue_again", note_repetition),
         mock.patch.object(PeerLink, "refuse", note_refusal),
         mock.patch.object(MemoryStore, "read_rows", note_reads),
-        JobProbe(lambda: record.cluster, second_activations=record.jobs_active_twice).watching(),
+        JobProbe(lambda: record.cluster, overlaps=record.jobs_active_twice).watching(),
     ):
         yield
 

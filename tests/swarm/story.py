@@ -11,7 +11,6 @@ from unittest import mock
 from ringcast import Node, NodeConfig
 from ringcast.testing import Cluster, Quality, cluster, run
 from tests.borrowing import simulated_lending
-from tests.job_paths import early_starts, short_jobs
 
 from . import bare_lan, checks
 from .checks.promises import Violation
@@ -102,8 +101,6 @@ def play(seed: int, on: frozenset[str], seconds: float = LOAD) -> Verdict:
             probes(),
             class_keywords(),
             even_loads_for_few_hosts(),
-            short_jobs("job_actors" not in on),
-            early_starts(saved_first=2),
             simulated_lending() if is_borrowed(on) else nullcontext(),
         ):
             run(whole_story, seed, limit=LIMIT, tls="clients" in on, keeps_log=True)
@@ -121,7 +118,7 @@ def _hosts() -> list[str]:
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
-    hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet", "early_starts"} else hosts
+    hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet", "job_backlogs"} else hosts
     hosts = [*hosts, callouts.__name__] if "own_node" in record.on else hosts
     hosts = [*hosts, devices.__name__] if "devices" in record.on else hosts
     hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
@@ -159,7 +156,7 @@ def _config(**options: Any) -> NodeConfig:
         "in_flight_bytes": record.random("limits").choice([few, 1 << 20]),
     }
     options |= limits if "limits" in record.on else {}
-    options |= {"job_workers": 1} if record.on & {"fleet", "early_starts"} else {}
+    options |= {"job_workers": 1} if record.on & {"fleet", "job_backlogs"} else {}
     options["tracing"] = "tracing" in record.on
     options["even_loads"] = "even_loads" in record.on
     options["pace_tells"] = "pace_tells" in record.on

@@ -62,10 +62,9 @@ FEATURES = {
     "jobs": 0.3,  # concurrency=
     "pauses": 0.4,  # of the queue of "jobs"
     "functions": 0.3,  # @job
-    "fleet": 0.35,  # bursts of plain functions on workers of one process, so that jobs move
-    "early_starts": 0.3,  # backlogs of brief plain functions, which pass their slots on
+    "fleet": 0.35,  # bursts of plain functions on workers of one process
+    "job_backlogs": 0.3,  # backlogs of brief plain functions, which nodes take ahead
     "job_waits": 0.4,  # a node begins no job for a while, as when `deploy` waits for its running ones
-    "job_actors": 0.3,  # each @job gets an actor, also a short one
     "shares_commit": 0.4,  # for the durable actors
     "indexes": 0.3,
     "ends": 0.2,  # delete_state, expire_after and erase

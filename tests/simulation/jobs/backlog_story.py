@@ -1,6 +1,6 @@
-"""One generated history of backlogs of brief jobs with ``concurrency=None``, with a fault amid their early starts.
+"""One generated history of backlogs of brief jobs with ``concurrency=None``, with a fault amid each.
 
-* No job is lost, has two activations, or runs beside itself, and no more run than there are processes.
+* No job is lost, or runs beside itself, and no more run than there are processes.
 * Only a lost node or a failing store repeats a job, and then only a few.
 * A job that was cancelled does not begin, and a paused queue gives no slot.
 * In the end the queue counts no job and stores no entry.
@@ -19,7 +19,6 @@ from ringcast import Backoff, Concurrency, NodeConfig, current_job, job
 from ringcast.runtime.activation.cell import Cell
 from ringcast.testing import Cluster, Quality, cluster, run
 from tests.fake_tables import FakeTables
-from tests.job_paths import early_starts
 from tests.job_probes import JobProbe
 
 from .function_story import _until_answered
@@ -32,8 +31,8 @@ PROCESSES = 2
 GENTLE_FAULTS = ("pause", "join", "leave", "reset", "slow store")
 HARSH_FAULTS = ("kill", "kill", "partition", "cut store", "refusals", "lost answers")
 SHORTEST_JOB = 0.02
-REPEATS_PER_PROCESS = 2 + round(0.1 / SHORTEST_JOB)
-"""What one fault may repeat: the job that runs, the one whose result is overdue, and those that have begun since."""
+HELD_PER_PROCESS = 3
+"""A node holds the job that runs, one that it has taken ahead, and one whose result is being saved."""
 
 
 @dataclass
@@ -64,12 +63,11 @@ def brief(number: int, rank: int) -> None:
 
 
 class BacklogStory:
-    def __init__(self, c: Cluster, seed: int, started_early: list[str]) -> None:
+    def __init__(self, c: Cluster, seed: int) -> None:
         self.c = c
         self.rng = Random(seed)
         self.plans: list[BacklogPlan] = []
         self.violations: list[str] = []
-        self._started_early = started_early
         self._is_harsh = self.rng.random() < 0.7
         self._store_delay = self.rng.choice([0.001, 0.005])
         self._attempts = 0
@@ -87,7 +85,7 @@ class BacklogStory:
         await c.degrade_store(delay=self._store_delay)
         for _ in range(BACKLOGS):
             plans = await self._submit()
-            await self._wait_for_early_starts()
+            await self._wait_for_starts()
             fault = self.rng.choice(GENTLE_FAULTS + 2 * HARSH_FAULTS if self._is_harsh else GENTLE_FAULTS)
             await asyncio.gather(self._cause(fault), self._cancel(self.rng.choice(plans)))
             await self._check_ends(plans, fault)
@@ -115,11 +113,11 @@ class BacklogStory:
             await session.commit()
         return self.plans[first:]
 
-    async def _wait_for_early_starts(self) -> None:
-        wanted = len(self._started_early) + self.rng.randrange(1, 15)
+    async def _wait_for_starts(self) -> None:
+        wanted = self._attempts + self.rng.randrange(1, 25)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(3):
-                while len(self._started_early) < wanted:  # noqa: ASYNC110
+                while self._attempts < wanted:  # noqa: ASYNC110
                     await asyncio.sleep(0.003)
 
     async def _cancel(self, plan: BacklogPlan) -> None:
@@ -165,10 +163,8 @@ class BacklogStory:
         """Check that only the jobs which the pause reports as running can still begin."""
         summary = await set_paused(self.c, brief, is_paused=True)
         attempts_before = self._attempts
-        early_before = len(self._started_early)
         await asyncio.sleep(2)
-        assert self._attempts - attempts_before <= summary.running <= PROCESSES * len(self.c.running)
-        assert len(self._started_early) == early_before
+        assert self._attempts - attempts_before <= summary.running <= HELD_PER_PROCESS * PROCESSES * len(self.c.running)
         await set_paused(self.c, brief, is_paused=False)
 
     async def _check_ends(self, plans: list[BacklogPlan], fault: str) -> None:
@@ -181,7 +177,7 @@ class BacklogStory:
         statuses = Counter([await _until_answered(c.job_handle(brief, plan.id).status) for plan in expected])
         assert statuses == {"done": len(expected)}, (fault, statuses)
         repeats = sum(plan.first_attempts - 1 for plan in expected)
-        allowed = REPEATS_PER_PROCESS * PROCESSES if fault in HARSH_FAULTS else 0
+        allowed = HELD_PER_PROCESS * PROCESSES if fault in HARSH_FAULTS else 0
         assert repeats <= allowed, f"{fault!r} has repeated {repeats} jobs"
 
 
@@ -193,14 +189,12 @@ def play(seed: int) -> None:
 
     async def main() -> None:
         async with cluster(3, hosts=[__name__], config=NodeConfig(job_workers=PROCESSES)) as c:
-            stories[:] = [BacklogStory(c, seed, started_early)]
+            stories[:] = [BacklogStory(c, seed)]
             await stories[0].play()
 
-    saved_first = Random(f"{seed} saved first").choice([0, 5, 5, None])
     try:
-        with early_starts(saved_first=saved_first) as started_early, probe.watching():
+        with probe.watching():
             run(main, seed)
     finally:
         stories.clear()
-    assert not probe.second_activations, probe.second_activations
-    assert started_early, "no job has started early"
+    assert not probe.overlaps, probe.overlaps

@@ -26,7 +26,6 @@ from ringcast.runtime.simulation.simulation import DRIFT_MAX
 from ringcast.testing import Cluster, ClusterNode, ProcessGone, cluster, run
 from ringcast.types import CurrentJob
 from tests.fake_tables import FakeTables
-from tests.job_paths import short_jobs
 
 from .operating import counts, deploy_parameters, job_counts, stored_entries
 
@@ -214,7 +213,7 @@ class FunctionStory:
         await _until_answered(self.rng.choice([enqueue, send_and_enqueue, from_turn, as_step]))
 
     async def burst(self) -> None:
-        """Enqueue or send jobs that mostly succeed at once, and so get no actor unless something comes between."""
+        """Enqueue or send jobs that mostly succeed at once, and so share their writes."""
         c = self.c
         rng = self.rng
         plans = [Plan(0, rng.choice([0, 0.02, 0.3]), rng.choice([[], [], [], [0.0]])) for _ in range(LIMIT + 2)]
@@ -356,8 +355,7 @@ def play(seed: int) -> None:
             await stories[0].play()
 
     try:
-        with short_jobs(Random(f"{seed} path").random() < 0.8):
-            run(main, seed)
+        run(main, seed)
     finally:
         scheduled._schedule = None
         deploy_parameters(planned)

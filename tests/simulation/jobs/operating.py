@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Collection
-from typing import Any
+from typing import Any, NamedTuple
 
 from ringcast import Actor, handler
 from ringcast.actors.actor import actor_type
 from ringcast.actors.signatures import why_not_bound
-from ringcast.runtime.durable.workflows.run_queue.rules import QueueName, QueueSummary
+from ringcast.runtime.jobs.ledger.keys import LEDGER_CLASS, JobList
+from ringcast.runtime.jobs.ledger.owner import JobLedger
 from ringcast.runtime.reports.run_queues import run_queues_in
+from ringcast.runtime.transport import rpc
 from ringcast.testing import Cluster, ClusterNode
 
 
@@ -46,29 +48,54 @@ async def job_counts(c: Cluster, function: Any) -> dict[str, int]:
     }
 
 
+def ledgers_of(c: Cluster) -> list[JobLedger]:
+    """Return the ledgers that are open on the running nodes."""
+    ledgers = [ledger for node in c.running for ledger in node.node._parts.jobs.ledgers.values()]
+    return [ledger for ledger in ledgers if ledger.is_loaded and not ledger.is_closed]
+
+
 def counts(c: Cluster) -> tuple[int, int]:
-    """Return how many runs hold a slot, and how many wait for one, according to the active queues."""
+    """Return how many runs and jobs hold a slot, and how many wait for one, by the active queues and ledgers."""
     queues = [queue.summary for node in c.running for queue in node.node._parts.durable.runs.run_queues.keepers()]
-    return sum(queue.running for queue in queues), sum(queue.queued for queue in queues)
+    ledgers = ledgers_of(c)
+    running = sum(queue.running for queue in queues) + sum(len(ledger.holders.grants) for ledger in ledgers)
+    queued = sum(queue.queued for queue in queues) + sum(ledger.jobs.head.waiting_times.total for ledger in ledgers)
+    return running, queued
 
 
 def queue_node(c: Cluster, function: Any) -> ClusterNode:
-    """Return the node that has the queue of a job function."""
-    owners = c.running[0].node._parts.durable.runs.run_queues.owners()
-    return next(node for node in c.running if node.id == owners[QueueName(function.name, "run")])
+    """Return the node that has the ledger of a job function."""
+    jobs = c.running[0].node._parts.jobs
+    return next(node for node in c.running if node.id == jobs.owner_of(jobs.class_named(function.name)))
 
 
-async def set_paused(c: Cluster, function: Any, *, is_paused: bool) -> QueueSummary:
-    """Pause or resume the queue of a job function as ``ringcast runs`` does, and return the counts that it prints."""
-    return await queue_node(c, function).run(
-        lambda node: node._parts.durable.pause_run_queue(function.name, "run", is_paused=is_paused)
-    )
+class PauseCounts(NamedTuple):
+    running: int
+    queued: int
+
+
+async def set_paused(c: Cluster, function: Any, *, is_paused: bool) -> PauseCounts:
+    """Pause or resume the queue of a job function, and return its counts at that moment."""
+
+    async def at_owner(node: Any) -> PauseCounts:
+        jobs = node._parts.jobs
+        await jobs.ask(jobs.class_named(function.name), rpc.PAUSE_JOBS, is_paused)
+        ledger = jobs.ledgers[function.name]
+        return PauseCounts(len(ledger.holders.grants), ledger.jobs.head.waiting_times.total)
+
+    return await queue_node(c, function).run(at_owner)
 
 
 def stored_entries(c: Cluster) -> int:
-    """Return the number of items in the rows of all queues."""
-    queues = [items for row, items in c.sim.store._items.items() if row.startswith('["ringcast:RunQueue"')]
-    return sum(len(items.page(None, 10_000)) for items in queues)
+    """Return the number of items in the rows of all queues, and in the lines of all ledgers."""
+    count = 0
+    for row, items in c.sim.store._items.items():
+        keys = [key for key, _ in items.page(None, 100_000)]
+        if row.startswith('["ringcast:RunQueue"'):
+            count += len(keys)
+        elif row.startswith(f'["{LEDGER_CLASS}"'):
+            count += sum(key.startswith(("g", "w", "o", JobList.QUEUED)) for key in keys)
+    return count
 
 
 async def retry(c: Cluster, ref: Any, run_id: str) -> None:

@@ -70,7 +70,7 @@ REPEATED: list[tuple[str, Activity, float]] = [
     ("pauses", jobs.pause_queue, 0.3),
     ("functions", job_functions.enqueue, 0.6),
     ("fleet", job_functions.enqueue_burst, 0.25),
-    ("early_starts", job_functions.enqueue_backlog, 0.08),
+    ("job_backlogs", job_functions.enqueue_backlog, 0.08),
     ("shares_commit", tallies.crowd, 1.0),
     ("indexes", tallies.crowd_and_count, 0.5),
     ("indexes", tallies.look_up, 0.5),

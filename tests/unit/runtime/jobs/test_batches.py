@@ -1,4 +1,4 @@
-"""What a job does and shows is the same with and without an actor, in the cases where a batch could change it."""
+"""Jobs share their writes, and what each does and shows stays its own."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from typing import Any
 
 import pytest
 
-from ringcast import NodeConfig, job
-from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
-from ringcast.runtime.durable.workflows.run_queue.node_queues import NodeRunQueues
+from ringcast import NodeConfig, Unreachable, current_job, job
+from ringcast.runtime.jobs.service import JobService
 from ringcast.testing import Cluster, cluster, simulated
 from tests.fake_tables import FakeTables
 from tests.simulation.jobs.operating import reports_of
@@ -26,7 +25,7 @@ def _forget_jobs() -> Iterator[None]:
     begun.clear()
 
 
-@job(name="both.work")
+@job(name="batches.work")
 async def work(label: Any, seconds: float = 0, *, fails: bool = False) -> None:
     begun.append(label)
     await asyncio.sleep(seconds)
@@ -34,19 +33,19 @@ async def work(label: Any, seconds: float = 0, *, fails: bool = False) -> None:
         raise ValueError(label)
 
 
-@job(name="both.sharing")
+@job(name="batches.sharing")
 async def sharing(number: int) -> dict[str, int]:
     await asyncio.sleep(0.1 + number / 1000)
     shared["last"] = number
     return shared
 
 
-@job(name="both.leaving_a_task")
+@job(name="batches.leaving_a_task")
 async def leaving_a_task() -> None:
     begun.append(asyncio.create_task(asyncio.sleep(3, "finished")))
 
 
-@job(name="both.cleaning_up", tries=1)
+@job(name="batches.cleaning_up", tries=1)
 async def cleaning_up(seconds: float) -> None:
     begun.append("attempt")
     if begun == ["attempt"]:
@@ -57,7 +56,7 @@ async def cleaning_up(seconds: float) -> None:
             begun.append("cleaned")
 
 
-@job(name="both.hardly_kept", keep=1)
+@job(name="batches.hardly_kept", keep=1)
 async def hardly_kept(label: str) -> None:
     begun.append(label)
 
@@ -87,13 +86,10 @@ async def test_a_result_is_stored_as_it_was_when_the_function_returned(has_outag
 
 
 @simulated
-async def test_a_job_that_has_not_reached_its_queue_starts_soon_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def never_answer(*_: object, **__: object) -> None:
-        await asyncio.Event().wait()
-
+async def test_a_job_that_has_not_reached_a_node_starts_soon_after_a_crash(monkeypatch: pytest.MonkeyPatch) -> None:
     async with cluster(1, hosts=[__name__]) as c:
         with monkeypatch.context() as patch:
-            patch.setattr(NodeRunQueues, "update", never_answer)
+            patch.setattr(JobService, "tell_runner", lambda *_: None)
             await c.enqueue(work, "a")
             await c.kill(0)
         assert not begun
@@ -141,34 +137,6 @@ async def test_a_job_leaves_memory_when_its_tasks_have_ended() -> None:
         assert (await row_of_class(c, leaving_a_task.name))["actors"] == 0
 
 
-@pytest.mark.parametrize("is_made_up", [False, True])
-@simulated
-async def test_each_message_to_the_same_key_is_a_job(is_made_up: bool) -> None:
-    async with cluster(1, hosts=[__name__]) as c:
-        made_up = await send(c, work, 0)
-        actor: Any = c.ref(work.actor_class, made_up if is_made_up else "b" * 32)
-        for number in (1, 2):
-            await asyncio.sleep(3)
-            await send(c, actor.run, number)
-        await asyncio.sleep(3)
-        assert begun == [0, 1, 2]
-
-
-@simulated
-async def test_a_message_that_outlives_keep_starts_no_second_job(monkeypatch: pytest.MonkeyPatch) -> None:
-    write = EnqueuedOutbox.write
-
-    async def write_later(self: EnqueuedOutbox, *args: Any) -> str | None:
-        return "the store is unavailable" if time.time() < fails_until else await write(self, *args)
-
-    monkeypatch.setattr(EnqueuedOutbox, "write", write_later)
-    async with cluster(1, hosts=[__name__]) as c:
-        fails_until = time.time() + 5
-        await send(c, hardly_kept.using(idempotency_key="k"), "a")
-        await asyncio.sleep(30)
-        assert begun == ["a"]
-
-
 @pytest.mark.parametrize("seconds", [0.9, 2.5])
 @simulated
 async def test_a_job_that_outlasts_the_drain_gets_a_second_to_clean_up_and_runs_again(seconds: float) -> None:
@@ -184,3 +152,30 @@ async def test_a_job_that_outlasts_the_drain_gets_a_second_to_clean_up_and_runs_
         await c.start(0)
         await c.job_handle(cleaning_up, handle.id).result()
         assert begun.count("attempt") == 2
+
+
+@job(name="batches.enqueuing")
+async def enqueuing(key: str | None) -> None:
+    running = current_job()
+    assert running is not None
+    running.enqueue(hardly_kept.using(idempotency_key=key), "a")
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+@simulated
+async def test_a_follow_up_that_outlives_keep_starts_no_second_job(
+    key: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    enqueue_by_name = JobService.enqueue_by_name
+
+    async def lose_answer(self: JobService, *args: Any) -> None:
+        await enqueue_by_name(self, *args)
+        if time.time() < fails_until:
+            raise Unreachable("the answer is lost")
+
+    monkeypatch.setattr(JobService, "enqueue_by_name", lose_answer)
+    async with cluster(1, hosts=[__name__]) as c:
+        fails_until = time.time() + 40
+        await c.enqueue(enqueuing, key)
+        await asyncio.sleep(60)
+        assert begun == ["a"]

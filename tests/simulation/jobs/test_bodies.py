@@ -1,25 +1,21 @@
-"""A short job reacts to a cancellation, a timeout and a drain as a job with an actor does, whatever its body."""
+"""An async job ends after a cancellation, a timeout and a drain, and frees its slot, whatever its body."""
 
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import Any
 
 import pytest
 
 from ringcast import NodeConfig, RunHandle, job
 from ringcast.testing import Cluster, cluster, run
-from tests.job_paths import short_jobs
 from tests.simulation.fast_paths.bodies import Body, BodyRun, generate
-from tests.simulation.fast_paths.comparison import differences, leave_or_kill, wait_until_quiet
-from tests.simulation.jobs.operating import reports_of
+from tests.simulation.fast_paths.comparison import leave_or_kill, stretched, wait_until_quiet, waits_of
+from tests.simulation.jobs.operating import counts
 
 EARLY = 0.6
-"""Seconds after which a short job has no actor yet."""
-
 LATE = 1.5
-"""Seconds after which its actor has joined it."""
+"""The seconds after which the jobs are disturbed."""
 
 INTERVAL = 0.2
 """Seconds between the two parts of a disturbance, such as a leave and the end of its drain."""
@@ -77,35 +73,30 @@ async def end_of(handle: RunHandle[Any]) -> str:
     return str(status)
 
 
-def play(disturbance: str, seconds: float, cases: list[Body], is_short: bool) -> list[list[str]]:
+def play(disturbance: str, seconds: float, body: Body) -> None:
     function = {EARLY: early_timeout, LATE: late_timeout}[seconds] if "timeout" in disturbance else unlimited
-    runs[:] = map(BodyRun, cases)
+    # At each of these speeds, the disturbance meets another of the body's awaits.
+    runs[:] = [BodyRun(stretched(body, 2 * seconds / (began + ended))) for began, ended in waits_of(body)]
 
-    async def story() -> list[list[str]]:
+    async def story() -> None:
         async with cluster(1, hosts=[__name__], config=NodeConfig(drain_timeout=INTERVAL)) as c:
-            handles = await asyncio.gather(*(c.enqueue(function, case) for case in range(len(cases))))
+            handles = await asyncio.gather(*(c.enqueue(function, case) for case in range(len(runs))))
             answers = await disturb(c, handles, disturbance, seconds)
             await wait_until_quiet(runs)
-            [report] = await reports_of(c)
-            slots = sum(queue["running"] for queue in report["run_queues"])
-            return [
-                [
-                    *one.comparable_trace(),
-                    f"cancel() gave {answer}",
-                    await end_of(c.job_handle(function, handle.id)),
-                    f"{slots} slots held",
-                ]
-                for one, answer, handle in zip(runs, answers, handles, strict=True)
-            ]
+            assert counts(c) == (0, 0)
+            for one, answer, handle in zip(runs, answers, handles, strict=True):
+                end = await end_of(c.job_handle(function, handle.id))
+                trace = one.comparable_trace()
+                assert end.startswith(("done", "failed", "cancelled")), trace
+                assert (end == "cancelled with RunCancelled") == bool(answer), (end, trace)
+                assert sum("called" in line for line in trace) <= 2 + ("drain" in disturbance), trace
 
-    with short_jobs(is_short):
-        return run(story)
+    run(story)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(13))
 @pytest.mark.parametrize("disturbance", DISTURBANCES)
-def test_both_paths_of_a_job_agree(disturbance: str, seed: int) -> None:
+def test_a_disturbed_job_ends(disturbance: str, seed: int) -> None:
     for seconds in (EARLY, LATE):
-        if found := "\n\n".join(differences(generate(seed), partial(play, disturbance, seconds), seconds)):
-            pytest.fail(f"{disturbance} after {seconds} s of\n{found}", pytrace=False)
+        play(disturbance, seconds, generate(seed))

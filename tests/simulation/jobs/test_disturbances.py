@@ -1,7 +1,6 @@
-"""A job that starts early ends as one that waits for its queue's write does, whatever it does and whatever befalls it.
+"""A job in a backlog ends as its function and one disturbance say, and the jobs around it are not affected.
 
-Only plain functions start early, and those have no awaits. So a seed generates a backlog of functions with different
-ends, and disturbs one of them before or after its start is saved, or after its actor has joined it.
+A seed generates a backlog of plain functions with different ends, and disturbs one of them while it runs.
 """
 
 from __future__ import annotations
@@ -14,20 +13,18 @@ from random import Random
 import pytest
 
 from ringcast import Backoff, NodeConfig, current_job, job
-from ringcast.runtime.reports.run_queues import run_queues_in
 from ringcast.testing import Cluster, cluster, run
-from tests.job_paths import early_starts
-from tests.simulation.fast_paths.test_jobs import end_of
-from tests.simulation.jobs.operating import counts, reports_of, set_paused, stored_entries
+from tests.simulation.jobs.operating import counts, set_paused, stored_entries
+from tests.simulation.jobs.test_bodies import end_of
 
 JOBS = 16
 TARGET = 8
-"""The job that is disturbed. Those before it succeed at once, so that it starts early."""
+"""The job that is disturbed. Those before it succeed at once, so that it is taken ahead."""
 
 TIMEOUT = 4.0
 ENDS = ("returns", "raises once", "raises", "emits", "enqueues", "hangs")
 DISTURBANCES = ("none", "status", "cancel", "force", "erase", "listing", "pause", "drain", "kill")
-MOMENTS = {"before the write": 0.002, "after the write": 0.3, "after the join": 1.5}
+MOMENTS = (0.002, 0.3, 1.5)
 """Seconds after the target's start."""
 
 
@@ -87,9 +84,9 @@ async def disturb(c: Cluster, disturbance: str, id: str) -> object:
         case "listing":
             answer = id in [found.id async for found in c.runs(planned, "running")]
         case "pause":
-            summary = await set_paused(c, planned, is_paused=True)
+            await set_paused(c, planned, is_paused=True)
             await asyncio.sleep(6)
-            answer = summary.running, summary.queued, len(order)
+            answer = len(order) - TARGET - 1
             await set_paused(c, planned, is_paused=False)
         case "drain" | "kill":
             await (c.kill(0) if disturbance == "kill" else c.leave(0))
@@ -99,12 +96,18 @@ async def disturb(c: Cluster, disturbance: str, id: str) -> object:
     return answer
 
 
-def play(seed: int, disturbance: str, seconds: float, *, is_early: bool) -> dict[str, object]:
-    """Return what was observed."""
+def expected_of(plan: PlannedJob) -> tuple[list[str], str]:
+    """Return the trace and the end of a job that nothing disturbs."""
+    attempts = 1 if plan.end in ("returns", "emits", "enqueues") else 2
+    trace = [f"attempt {number + 1}" for number in range(attempts)] + ["follow-up"] * (plan.end == "enqueues")
+    return trace, {"raises": "failed with ValueError", "hangs": "failed with CallTimeout"}.get(plan.end, "done")
+
+
+def play(seed: int, disturbance: str, seconds: float) -> None:
     plans[:] = generate(seed)
     order.clear()
 
-    async def story() -> dict[str, object]:
+    async def story() -> tuple[object, list[str]]:
         async with cluster(1, hosts=[__name__], config=NodeConfig(job_workers=1)) as c:
             await set_paused(c, planned, is_paused=True)
             ids = [(await c.enqueue(planned, number)).id for number in range(JOBS)]
@@ -112,31 +115,31 @@ def play(seed: int, disturbance: str, seconds: float, *, is_early: bool) -> dict
             await set_paused(c, planned, is_paused=False)
             while TARGET not in order:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
-            assert (ids[TARGET] in started_early) == is_early
             await asyncio.sleep(seconds)
             answer = await disturb(c, disturbance, ids[TARGET])
             await asyncio.sleep(120)
+            assert (counts(c), stored_entries(c)) == ((0, 0), 0)
+            return answer, [await end_of(c.job_handle(planned, id)) for id in ids]
 
-            observed: dict[str, object] = {"answer": answer, "order": list(order)}
-            observed["queue"] = counts(c), stored_entries(c)
-            # A crash may repeat the jobs just before the target too, and a restart resets the node's counts.
-            first_compared = TARGET if disturbance == "kill" else 0
-            observed["traces"] = [plan.trace for plan in plans[first_compared:]]
-            if disturbance not in ("kill", "drain"):
-                [queue] = [one for one in run_queues_in(await reports_of(c)) if one["name"] == "paths.planned.run"]
-                observed["counts"] = queue.get("ended"), queue.get("failed")
-            observed["ends"] = [await end_of(c.job_handle(planned, id)) for id in ids]
-            return observed
-
-    with early_starts(is_early) as started_early:
-        return run(story, seed)
+    answer, ends = run(story, seed)
+    expected = [expected_of(plan) for plan in plans]
+    if disturbance in ("cancel", "force", "erase"):
+        expected[TARGET] = (
+            ["attempt 1"],
+            "None with UnknownRun" if disturbance == "erase" else "cancelled with RunCancelled",
+        )
+    traces = [plan.trace for plan in plans]
+    if disturbance == "kill":  # That repeats the target, and the job before it if its result was not saved yet.
+        assert traces[TARGET][:2] == ["attempt 1"] * 2
+        traces[TARGET - 1 : TARGET + 1] = [list(dict.fromkeys(trace)) for trace in traces[TARGET - 1 : TARGET + 1]]
+    assert list(zip(traces, ends, strict=True)) == expected
+    assert order == list(range(JOBS))
+    assert answer == {"status": "running", "cancel": True, "force": True, "listing": True, "pause": 0}.get(disturbance)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(len(ENDS)))
 @pytest.mark.parametrize("disturbance", DISTURBANCES)
-def test_a_job_ends_the_same_whether_or_not_it_starts_early(disturbance: str, seed: int) -> None:
-    for moment, seconds in MOMENTS.items():
-        early = play(seed, disturbance, seconds, is_early=True)
-        ordinary = play(seed, disturbance, seconds, is_early=False)
-        assert early == ordinary, moment
+def test_each_job_ends_as_planned(disturbance: str, seed: int) -> None:
+    for seconds in MOMENTS:
+        play(seed, disturbance, seconds)

@@ -1,15 +1,13 @@
-"""Jobs without an actor: what they store, what wakes the actor, and how sent jobs are admitted."""
+"""A running job: how it is counted, listed, traced and ended, and what it leaves to other work."""
 
 from __future__ import annotations
 
 import asyncio
-import re
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from typing import Any
 
-import msgpack
 import pytest
 from opentelemetry import trace
 
@@ -17,7 +15,6 @@ from benchmarks.overload.goodput import compute
 from ringcast import (
     CallTimeout,
     CodecError,
-    Concurrency,
     DurableActor,
     Node,
     NodeConfig,
@@ -25,35 +22,24 @@ from ringcast import (
     current_run,
     job,
 )
-from ringcast.runtime.durable.enqueue.outbox import EnqueuedOutbox
-from ringcast.runtime.durable.workflows.history.status import CRASHES_MAX
-from ringcast.runtime.jobs.job_actor import JobActor
-from ringcast.runtime.jobs.short import job as short_job
-from ringcast.runtime.jobs.short.service import ShortJobs
+from ringcast.runtime.jobs.ledger.holders import LOSSES_MAX
 from ringcast.testing import Cluster, cluster, run, simulated
 from tests.fake_tables import FakeTables
-from tests.job_paths import short_jobs
-from tests.simulation.jobs.operating import counts, reports_of
+from tests.simulation.jobs.operating import counts, queue_node, reports_of
 from tests.unit.runtime.places import eventually, new_cluster
 from tests.unit.runtime.recorded_spans import Recording
 
 begun: list[Any] = []
-woken: list[str] = []
 tenant: ContextVar[str] = ContextVar("tenant", default="none")
 
 
 @pytest.fixture(autouse=True)
-def _record_actors(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:  # pyright: ignore[reportUnusedFunction]
-    def initial_state(actor: JobActor) -> None:
-        woken.append(type(actor).__ringcast_job__.name)
-
-    monkeypatch.setattr(JobActor, "initial_state", initial_state)
+def _forget_jobs() -> Iterator[None]:
     yield
     begun.clear()
-    woken.clear()
 
 
-@job(name="short.on_loop", concurrency=4)
+@job(name="running.on_loop", concurrency=4)
 async def on_loop(label: Any, seconds: float = 0, *, fails: bool = False) -> Any:
     begun.append(label)
     await asyncio.sleep(seconds)
@@ -62,7 +48,7 @@ async def on_loop(label: Any, seconds: float = 0, *, fails: bool = False) -> Any
     return label
 
 
-@job(name="short.plain", concurrency=4)
+@job(name="running.plain", concurrency=4)
 def plain(label: Any, seconds: float = 0, *, fails: bool = False) -> Any:
     begun.append(label)
     time.sleep(seconds)
@@ -71,17 +57,7 @@ def plain(label: Any, seconds: float = 0, *, fails: bool = False) -> Any:
     return label
 
 
-@job(name="short.grouped", concurrency=Concurrency(2, group_by="name", priority="urgency"))
-async def grouped(name: str, urgency: int) -> str:
-    return name * urgency
-
-
-@job(name="short.kept", keep=3600)
-async def kept(name: str, urgency: int) -> str:
-    return name * urgency
-
-
-@job(name="short.emitting")
+@job(name="running.emitting")
 async def emitting() -> str:
     running = current_job()
     assert running is not None
@@ -93,7 +69,7 @@ async def emitting() -> str:
     return ""
 
 
-@job(name="short.hurried", timeout=0.5)
+@job(name="running.hurried", timeout=0.5)
 async def hurried() -> None:
     try:
         await asyncio.sleep(10)
@@ -102,17 +78,16 @@ async def hurried() -> None:
         begun.append("cleaned up")
 
 
-@job(name="short.observing")
-async def observing(waits_for_actor: bool) -> list[Any]:
+@job(name="running.observing")
+async def observing() -> list[Any]:
     await asyncio.sleep(0.05)
-    await eventually(lambda: bool(woken) or not waits_for_actor, 30)
     trace.get_tracer("app").start_span("inside").end()
     this_run = current_run()
     assert this_run is not None
     return [tenant.get(), this_run.try_number, await this_run.context.ref(Counter, 0).add()]
 
 
-class Counter(DurableActor[int], name="short.Counter"):
+class Counter(DurableActor[int], name="running.Counter"):
     def initial_state(self) -> int:
         return 0
 
@@ -123,10 +98,6 @@ class Counter(DurableActor[int], name="short.Counter"):
 
 
 both_forms = pytest.mark.parametrize("work", [plain, on_loop], ids=["plain", "async"])
-
-
-async def pause(c: Cluster, function: Any, *, is_paused: bool) -> None:
-    await c.node(0).run(lambda node: node._parts.durable.pause_run_queue(function.name, "run", is_paused=is_paused))
 
 
 async def send(c: Cluster, function: Any, labels: Any) -> list[str]:
@@ -140,71 +111,9 @@ async def listed(c: Cluster, function: Any, status: Any) -> list[str]:
     return [found.id async for found in c.runs(function, status)]
 
 
-# ---- what is stored ----
-
-
-def masked(value: Any) -> Any:
-    """Return stored bytes in a readable form, with the length of each random id and time in its place."""
-    if isinstance(value, bytes):
-        try:
-            return ["packed", len(value), masked(msgpack.unpackb(value))]
-        except ValueError, msgpack.UnpackException:
-            return masked(value.decode("latin-1"))
-    if isinstance(value, str):
-        return re.sub(r"[0-9a-f]{8,}", lambda found: f"<{len(found[0])}>", value)
-    if isinstance(value, dict):
-        return {masked(key): masked(one) for key, one in value.items()}
-    if isinstance(value, list | tuple):
-        return [masked(one) for one in value]
-    is_time = isinstance(value, int | float) and value > 1e9
-    return f"<{type(value).__name__}, {(value - time.time()) // 1800 if value < 1e11 else ''}>" if is_time else value
-
-
-def stored(c: Cluster, name: str) -> list[str]:
-    """Return all rows, replies, items and entries of a function and of its queue."""
-    store = c.sim.store
-    found: list[Any] = []
-    for id, row in store._rows.items():
-        replies = [(key, reply, expires) for key, (_, reply, expires) in row.replies.items()]
-        found.append((id, row.schema, row.payload, row.due, replies))
-    for id, items in store._items.items():
-        found += [(id, *item) for item in items.page(None, 1000)]
-    return sorted(repr(masked(one)) for one in found if name in one[0])
-
-
-@pytest.mark.parametrize(
-    "function", [grouped, kept, kept.using(idempotency_key="k")], ids=["grouped", "kept", "with a key"]
-)
-def test_both_paths_store_the_same_bytes(function: Any) -> None:
-    def stages(is_short: bool) -> list[list[str]]:
-        found: list[list[str]] = []
-
-        async def main() -> None:
-            async with cluster(1, hosts=[__name__]) as c:
-                await pause(c, function, is_paused=True)
-                await c.enqueue(function, "acme", urgency=2)
-                for _ in ("queued", "done"):
-                    await asyncio.sleep(short_job.QUEUED_SECONDS + 5)
-                    found.append(stored(c, function.name))
-                    await pause(c, function, is_paused=False)
-
-        with short_jobs(is_short):
-            run(main)
-        assert bool(woken) != is_short
-        return found
-
-    queued, done = stages(is_short=True)
-    assert "acme" in str(queued)
-    assert "acmeacme" in str(done)
-    assert [queued, done] == stages(is_short=False)
-
-
-# ---- what needs no actor ----
-
-
 @both_forms
 @simulated
-async def test_jobs_that_succeed_get_no_actor_and_are_counted(work: Any) -> None:
+async def test_jobs_that_succeed_are_counted(work: Any) -> None:
     async with cluster(2, hosts=[__name__]) as c:
         await c.degrade_store(delay=0.005)
         await send(c, work, range(20))
@@ -212,9 +121,10 @@ async def test_jobs_that_succeed_get_no_actor_and_are_counted(work: Any) -> None
         await asyncio.sleep(60)
         assert sorted(begun, key=str) == sorted([*range(20), "awaited"], key=str)
         assert len(await listed(c, work, "done")) == 21
-        assert not woken
         assert counts(c) == (0, 0)
-        tallies = [node.node._parts.durable.runs.ended_jobs.tallies[f"{work.name}.run"] for node in c.running]
+        tallies = [
+            node.node._parts.durable.runs.ended_jobs.tallies[f"{work.name}.run"] for node in [queue_node(c, work)]
+        ]
         assert sum(tally.by_status["done"] for tally in tallies) == 21
         assert sum(tally.seconds for tally in tallies) == pytest.approx(0.1, abs=0.05)
         classes = [one for report in await reports_of(c) for one in report["classes"] if one["name"] == work.name]
@@ -223,7 +133,7 @@ async def test_jobs_that_succeed_get_no_actor_and_are_counted(work: Any) -> None
 
 
 @simulated
-async def test_the_handlers_timings_include_jobs_without_an_actor() -> None:
+async def test_the_handlers_timings_include_jobs() -> None:
     async with cluster(1, hosts=[__name__]) as c:
         await reports_of(c)  # A node measures only while somebody asks.
         for number in range(5):
@@ -231,12 +141,11 @@ async def test_the_handlers_timings_include_jobs_without_an_actor() -> None:
         await asyncio.sleep(2)
         [report] = await reports_of(c)
         [of_job] = [one for one in report["classes"] if one["name"] == on_loop.name]
-        assert not woken
         assert of_job["handlers"]["run"]["counts"][4] >= 5
 
 
 @simulated
-async def test_a_node_with_middleware_gives_each_job_an_actor() -> None:
+async def test_middleware_sees_each_attempt_once() -> None:
     async def passing(call: Any, proceed: Callable[[], Awaitable[Any]]) -> Any:
         begun.append(call.method)
         return await proceed()
@@ -246,29 +155,23 @@ async def test_a_node_with_middleware_gives_each_job_an_actor() -> None:
         assert begun == ["run", "a"]
 
 
-@pytest.mark.parametrize("is_woken", [False, True])
-async def test_a_job_has_one_span_and_the_carried_variables(is_woken: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(short_job, "WAKE_AFTER", 0.01 if is_woken else 60)
+async def test_a_job_has_one_span_and_the_carried_variables(monkeypatch: pytest.MonkeyPatch) -> None:
     spans = Recording(monkeypatch)
     config = NodeConfig(tracing=True, task_slots=0)
     options: dict[str, Any] = {"discovery": [], "listen": "127.0.0.1:0", "hosts": [__name__], "carry": [tenant]}
     async with Node(cluster=new_cluster(), store="memory:", config=config, **options) as node:
         with trace.get_tracer("app").start_as_current_span("request") as request:
             token = tenant.set("acme")
-            handle = await node.enqueue(observing, is_woken)
+            handle = await node.enqueue(observing)
             tenant.reset(token)
         await eventually(lambda: "added" in begun, 30)
-        assert bool(woken) == is_woken
         assert await handle.result() == ["acme", 1, 1]
-    [of_job] = [span for span in spans.named() if span.name == "short.observing/run"]
+    [of_job] = [span for span in spans.named() if span.name == "running.observing/run"]
     inside = await spans.one("inside")
     assert of_job.context is not None
     assert inside.parent is not None
     assert inside.parent.span_id == of_job.context.span_id
     assert of_job.context.trace_id == request.get_span_context().trace_id
-
-
-# ---- what wakes the actor ----
 
 
 @both_forms
@@ -278,13 +181,13 @@ async def test_a_job_that_has_started_is_listed_as_running(work: Any, status: An
     async with cluster(3, hosts=[__name__]) as c:
         await c.degrade_store(delay=0.002)
         ids = [(await c.enqueue(work, number, 0.9)).id for number in range(5)]
+        await asyncio.sleep(0.1)
         assert len(begun) == 4
-        assert not woken
         found = {one.id: one.status async for one in c.runs(work, status)}
         expected = dict.fromkeys(ids[:4], "running") | {ids[4]: "queued"}
         assert found == {id: its_status for id, its_status in expected.items() if status in (None, its_status)}
         await asyncio.sleep(5)
-        assert begun == list(range(5))
+        assert sorted(begun) == list(range(5))
         assert len(await listed(c, work, "done")) == 5
 
 
@@ -348,7 +251,7 @@ async def test_a_running_job_can_be_erased(work: Any) -> None:
         assert await c.erase(c.ref(work.actor_class, handle.id))
         await asyncio.sleep(60)
         assert begun == ["a"]
-        assert handle.id not in str([*c.sim.store._rows, *c.sim.store._items])
+        assert not [key for items in c.sim.store._items.values() for key, _ in items.page(None, 99) if handle.id in key]
         assert counts(c) == (0, 0)
 
 
@@ -356,9 +259,8 @@ async def test_a_running_job_can_be_erased(work: Any) -> None:
 async def test_a_job_crashes_its_node_six_times() -> None:
     async with cluster(1, hosts=[__name__]) as c:
         await c.enqueue(on_loop, "a", 1e6)
-        for count in range(1, CRASHES_MAX + 2):
+        for count in range(1, LOSSES_MAX + 1):
             await c.until(lambda count=count: len(begun) == count, 600, "the next attempt")  # type: ignore[misc]
-            assert count > 1 or not woken
             await c.kill(0)
             await c.start(0)
         await asyncio.sleep(60)
@@ -369,7 +271,7 @@ async def test_a_job_crashes_its_node_six_times() -> None:
 # ---- other calls beside a burst ----
 
 
-@job(name="short.computing", concurrency=16)
+@job(name="running.computing", concurrency=16)
 async def computing(number: int, wait: float) -> None:
     begun.append(number)
     await asyncio.sleep(wait)
@@ -377,7 +279,7 @@ async def computing(number: int, wait: float) -> None:
 
 
 @pytest.mark.parametrize("wait", [0, pytest.param(0.01, marks=pytest.mark.slow)])
-def test_urgent_calls_wait_no_longer_beside_short_jobs_than_beside_actors(wait: float) -> None:
+def test_urgent_calls_do_not_wait_for_a_batch_of_jobs_that_compute(wait: float) -> None:
     jobs = 96
 
     async def burst_and_calls(node: Node) -> tuple[float, float]:
@@ -401,43 +303,11 @@ def test_urgent_calls_wait_no_longer_beside_short_jobs_than_beside_actors(wait: 
             return await c.node(0).run(burst_and_calls)
 
     delay, duration = run(main)
-    with short_jobs(False):
-        delay_with_actors, duration_with_actors = run(main)
-    assert delay <= delay_with_actors
-    # The simulation charges nothing for an actor, which really takes about 5 ms of the loop.
-    assert duration <= duration_with_actors + jobs * 0.005
+    assert delay <= 4 * 0.03, "a batch has 16 jobs"
+    assert duration <= 1.25 * jobs * 0.03
 
 
 # ---- sent jobs ----
-
-
-@simulated
-async def test_a_slow_node_holds_up_only_its_own_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    admit_sent = ShortJobs.admit_sent
-    slow_nodes: list[str] = []
-    offered: list[int] = []
-
-    async def admit_slowly(self: ShortJobs, *args: Any) -> list[str]:
-        if self._host.node_id in slow_nodes:
-            offered.append(len(args[-1]))
-            await asyncio.sleep(3)
-        return await admit_sent(self, *args)
-
-    monkeypatch.setattr(ShortJobs, "admit_sent", admit_slowly)
-    async with cluster(2, hosts=[__name__]) as c:
-        await send(c, on_loop, ["first"])
-        await c.until(lambda: bool(begun), 10, "the first job")
-        slow_nodes.append(c.node(1).id)
-        of_fast_node: set[int] = set()
-        for start in (0, 20, 40):
-            ids = await send(c, on_loop, range(start, start + 20))
-            owners = [c.owner(c.ref(on_loop.actor_class, id)) for id in ids]
-            of_fast_node |= {start + index for index, owner in enumerate(owners) if owner is c.node(0)}
-            await asyncio.sleep(0.3)
-            assert set(begun[1:]) == of_fast_node
-        assert len(offered) == 1
-        await asyncio.sleep(10)
-        assert sorted(begun[1:]) == list(range(60))
 
 
 @pytest.mark.slow
@@ -460,43 +330,14 @@ async def test_a_backlog_of_jobs_waits_in_the_store_and_lets_other_messages_pass
             await c.kill(node)
 
 
+@pytest.mark.parametrize("fault", ["refuses", "unanswered"])
 @simulated
-async def test_a_late_admission_does_not_undo_an_erasure(monkeypatch: pytest.MonkeyPatch) -> None:
-    admit_sent = ShortJobs.admit_sent
-    requests: list[tuple[ShortJobs, tuple[Any, ...]]] = []
-
-    async def record(self: ShortJobs, *args: Any) -> list[str]:
-        requests.append((self, args))
-        return await admit_sent(self, *args)
-
-    monkeypatch.setattr(ShortJobs, "admit_sent", record)
-    async with cluster(1, hosts=[__name__]) as c:
-        [id] = await send(c, on_loop, ["a"])
-        await asyncio.sleep(5)
-        assert await c.erase(c.ref(on_loop.actor_class, id))
-        [(jobs, args)] = requests
-        assert await c.node(0).run(lambda _: admit_sent(jobs, *args)) == []
-        await asyncio.sleep(120)
-        assert begun == ["a"]
-        assert id not in str([*c.sim.store._rows, *c.sim.store._items])
-
-
-@pytest.mark.parametrize("erases", [False, True])
-@simulated
-async def test_a_message_that_comes_again_starts_no_second_job(erases: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    write = EnqueuedOutbox.write
-    fails_until: list[float] = []
-
-    async def write_later(self: EnqueuedOutbox, *args: Any) -> str | None:
-        return "the store is away" if time.time() < fails_until[0] else await write(self, *args)
-
-    monkeypatch.setattr(EnqueuedOutbox, "write", write_later)
-    async with cluster(1, hosts=[__name__]) as c:
-        fails_until.append(time.time() + 2)
-        [id] = await send(c, on_loop, ["a"])
-        await c.until(lambda: bool(begun), 1.5, "the job")
-        if erases:
-            assert await c.erase(c.ref(on_loop.actor_class, id))
+async def test_a_message_starts_one_job_although_the_store_fails(fault: str) -> None:
+    async with cluster(2, hosts=[__name__]) as c:
+        await c.degrade_store(**{fault: 0.5})
+        ids = await send(c, on_loop, range(20))
+        await asyncio.sleep(20)
+        await c.degrade_store()
         await asyncio.sleep(60)
-        assert begun == ["a"]
-        assert await listed(c, on_loop, None) == ([] if erases else [id])
+        assert sorted(begun) == list(range(20))
+        assert sorted(await listed(c, on_loop, "done")) == sorted(ids)

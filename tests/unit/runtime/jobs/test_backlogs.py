@@ -1,22 +1,18 @@
-"""With ``concurrency=None``, a slot passes to the next job before anything is saved."""
+"""Backlogs of brief jobs. With ``concurrency=None``, a node takes some of them ahead of its processes."""
 
 from __future__ import annotations
 
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterator
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
 from ringcast import Concurrency, NodeConfig, UnknownRun, job
-from ringcast.runtime.jobs.short.service import ASYNC_JOBS_PER_SLICE, JOBS_PER_SLICE, ShortJobs
-from ringcast.runtime.jobs.short.states import ShortJobState
 from ringcast.runtime.reports.run_queues import run_queues_in
 from ringcast.testing import Cluster, cluster, simulated
 from tests.fake_tables import FakeTables
-from tests.job_paths import early_starts
 from tests.simulation.jobs.operating import counts, queue_node, reports_of, set_paused, stored_entries
 
 PROCESSES = 2
@@ -28,11 +24,9 @@ FOREVER = 1e6
 begun: list[int] = []
 
 
-@pytest.fixture
-def started_early() -> Iterator[list[str]]:
+@pytest.fixture(autouse=True)
+def _forget_jobs() -> None:
     begun.clear()
-    with early_starts() as ids:
-        yield ids
 
 
 def work(number: int, seconds: float) -> None:
@@ -40,24 +34,19 @@ def work(number: int, seconds: float) -> None:
     time.sleep(seconds)
 
 
-@job(name="early.ranked", concurrency=Concurrency(None, priority="rank"))
+@job(name="backlogs.ranked", concurrency=Concurrency(None, priority="rank"))
 def ranked(number: int, seconds: float, rank: int = 0) -> None:
     work(number, seconds)
 
 
-@job(name="early.declared", concurrency=PROCESSES)
+@job(name="backlogs.declared", concurrency=PROCESSES)
 def declared(number: int, seconds: float) -> None:
     work(number, seconds)
 
 
-@job(name="early.grouped", concurrency=Concurrency(None, group_by="group"))
+@job(name="backlogs.grouped", concurrency=Concurrency(None, group_by="group"))
 def grouped(number: int, seconds: float, group: int = 0) -> None:
     work(number, seconds)
-
-
-@job(name="early.awaited", concurrency=PROCESSES)
-async def awaited(number: int, seconds: float) -> None:
-    await asyncio.sleep(seconds)
 
 
 async def enqueue_backlog(c: Cluster, durations: list[float], function: Any = ranked) -> list[str]:
@@ -90,12 +79,8 @@ async def wait_until_empty(c: Cluster) -> None:
 
 async def reported(c: Cluster) -> tuple[int, int]:
     """Return how many jobs ``ringcast status`` and the metrics count as running, and as queued."""
-    [queue] = [queue for queue in run_queues_in(await reports_of(c)) if queue["name"] == "early.ranked.run"]
+    [queue] = [queue for queue in run_queues_in(await reports_of(c)) if queue["name"] == "backlogs.ranked.run"]
     return queue["running"], queue["queued"]
-
-
-def jobs_by_state(c: Cluster) -> Counter[ShortJobState]:
-    return cast("ShortJobs", c.running[0].node._parts.durable.runs.run_queues.short_jobs).by_state
 
 
 async def listed(c: Cluster, status: Any) -> int:
@@ -103,7 +88,7 @@ async def listed(c: Cluster, status: Any) -> int:
 
 
 @simulated
-async def test_the_processes_stay_busy_and_enqueued_jobs_keep_their_order(started_early: list[str]) -> None:
+async def test_the_processes_stay_busy_and_enqueued_jobs_keep_their_order() -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await enqueue_backlog(c, [BRIEF] * 50)
         await wait_for_starts(10)
@@ -116,16 +101,7 @@ async def test_the_processes_stay_busy_and_enqueued_jobs_keep_their_order(starte
 
 
 @simulated
-async def test_enqueued_jobs_get_their_slots_in_order_on_several_workers(started_early: list[str]) -> None:
-    async with cluster(2, hosts=[__name__], config=CONFIG) as c:
-        ids = await enqueue_backlog(c, [BRIEF] * 50)
-        await wait_until_empty(c)
-        assert len(started_early) > 30
-        assert started_early == sorted(started_early, key=ids.index)
-
-
-@simulated
-async def test_sent_jobs_keep_the_processes_of_two_workers_busy(started_early: list[str]) -> None:
+async def test_sent_jobs_keep_the_processes_of_two_workers_busy() -> None:
     async with cluster(2, hosts=[__name__], config=CONFIG) as c:
         await c.degrade_store(delay=STORE_DELAY)
         await send_backlog(c, [0.03] * 120)
@@ -136,34 +112,34 @@ async def test_sent_jobs_keep_the_processes_of_two_workers_busy(started_early: l
         await wait_until_empty(c)
 
 
-@pytest.mark.parametrize("function", [declared, grouped], ids=["declared", "grouped"])
+@pytest.mark.parametrize("function", [declared, grouped], ids=["declared", "ahead"])
 @simulated
-async def test_a_declared_limit_and_groups_wait_for_both_writes(function: Any, started_early: list[str]) -> None:
+async def test_no_job_starts_before_its_holder_is_saved(function: Any) -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await enqueue_backlog(c, [BRIEF] * 20, function)
         await wait_for_starts(10)
         await c.degrade_store(delay=5)
         before = len(begun)
         await asyncio.sleep(1)
-        assert len(begun) - before <= PROCESSES  # Their slots were being saved already.
+        assert len(begun) - before <= (1 if function is declared else 2) * PROCESSES  # They were being saved already.
         await c.heal_store()
         await wait_until_empty(c)
-        assert (begun, started_early) == (list(range(20)), [])
+        assert begun == list(range(20))
 
 
 @simulated
-async def test_an_urgent_job_gets_the_next_process(started_early: list[str]) -> None:
+async def test_an_urgent_job_follows_those_that_were_taken_ahead() -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await enqueue_backlog(c, [0.02] * 40)
         await wait_for_starts(10)
         await c.enqueue(ranked, -1, 0.02, rank=1)
         before = len(begun)
         await wait_until_empty(c)
-        assert begun.index(-1) <= before
+        assert begun.index(-1) <= before + 2 * PROCESSES
 
 
 @simulated
-async def test_a_cancelled_job_does_not_start_early(started_early: list[str]) -> None:
+async def test_a_cancelled_job_does_not_start() -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         ids = await enqueue_backlog(c, [0.02] * 30)
         await wait_for_starts(10)
@@ -174,56 +150,35 @@ async def test_a_cancelled_job_does_not_start_early(started_early: list[str]) ->
 
 @pytest.mark.parametrize("store_delay", [STORE_DELAY, 0.025])
 @simulated
-async def test_a_pause_reports_what_runs_and_gives_no_further_slot(
-    store_delay: float, started_early: list[str]
-) -> None:
+async def test_a_pause_reports_what_runs_and_gives_no_further_slot(store_delay: float) -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await enqueue_backlog(c, [BRIEF] * 60)
         await c.degrade_store(delay=store_delay)
         await wait_for_starts(15)
         summary = await set_paused(c, ranked, is_paused=True)
         await asyncio.sleep(1)
-        assert summary.running <= PROCESSES
+        assert summary.running <= 3 * PROCESSES
         assert summary.queued == 60 - len(begun) > 0
         assert await reported(c) == (0, summary.queued)
         assert await listed(c, "done") == len(begun)
 
 
 @simulated
-async def test_the_reports_and_the_handle_agree_with_what_runs(started_early: list[str]) -> None:
+async def test_the_reports_and_the_handle_agree_with_what_runs() -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         ids = await enqueue_backlog(c, [0.5 if number == 20 else BRIEF for number in range(40)])
         await wait_for_starts(21)
-        assert await reported(c) == (PROCESSES, 40 - len(begun)) != counts(c)
-        assert ids[20] in started_early
+        running, queued = await reported(c)
+        assert PROCESSES <= running <= 3 * PROCESSES
+        assert 40 - len(begun) - 2 * PROCESSES <= queued <= 40 - 21
         assert await c.job_handle(ranked, ids[20]).status() == "running"
         assert await c.job_handle(ranked, ids[39]).status() == "queued"
         await wait_until_empty(c)
 
 
+@pytest.mark.parametrize("store_delay", [STORE_DELAY, 0.3])
 @simulated
-async def test_no_job_starts_early_while_a_result_is_overdue(started_early: list[str]) -> None:
-    async with cluster(1, hosts=[__name__], config=CONFIG) as c:
-        await enqueue_backlog(c, [BRIEF] * 80)
-        await wait_for_starts(10)
-        await c.degrade_store(delay=3)
-        await asyncio.sleep(0.1 + BRIEF)
-        before = len(begun)
-        await asyncio.sleep(2)
-        assert len(begun) == before
-        assert await reported(c) == (PROCESSES, 80 - before)
-
-        await c.degrade_store(delay=STORE_DELAY)
-        await wait_until_empty(c)
-        assert begun == list(range(80))
-        assert len(started_early) > 60, "early starts go on once the store is fast again"
-
-
-@pytest.mark.parametrize(("store_delay", "window"), [(STORE_DELAY, 0.04), (0.3, 0.11)])
-@simulated
-async def test_a_crash_repeats_only_the_latest_jobs(
-    store_delay: float, window: float, started_early: list[str]
-) -> None:
+async def test_a_crash_repeats_only_the_latest_jobs(store_delay: float) -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await enqueue_backlog(c, [BRIEF] * 80)
         await wait_for_starts(10)
@@ -235,11 +190,11 @@ async def test_a_crash_repeats_only_the_latest_jobs(
         await c.until(lambda: len(set(begun)) == 80, 120, "all jobs")
         await wait_until_empty(c)
         assert await listed(c, "done") == 80
-        assert 0 < len(begun) - 80 <= PROCESSES * (window / BRIEF + 1)
+        assert 0 < len(begun) - 80 <= 3 * PROCESSES
 
 
 @simulated
-async def test_a_queue_that_moves_repeats_nothing(started_early: list[str]) -> None:
+async def test_a_queue_that_moves_repeats_nothing() -> None:
     async with cluster(2, hosts=[__name__], config=CONFIG) as c:
         await enqueue_backlog(c, [BRIEF] * 60)
         await wait_for_starts(20)
@@ -251,61 +206,27 @@ async def test_a_queue_that_moves_repeats_nothing(started_early: list[str]) -> N
 
 @pytest.mark.slow
 @simulated
-async def test_only_the_first_crash_of_a_job_that_starts_early_goes_uncounted(started_early: list[str]) -> None:
+async def test_only_the_job_that_crashes_its_node_fails() -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await enqueue_backlog(c, [FOREVER if number == 30 else BRIEF for number in range(50)])
-        for crashes in range(7):
+        for crashes in range(6):
             async with asyncio.timeout(3600):
                 while begun.count(30) == crashes:  # noqa: ASYNC110
                     await asyncio.sleep(0.002 if crashes < 2 else 0.5)
             await c.kill(0)
             await c.start(0)
         await asyncio.sleep(600)
-        assert begun.count(30) == 7  # Without early starts, it is given up after six.
+        assert begun.count(30) == 6
         assert (await listed(c, "failed"), await listed(c, "done")) == (1, 49)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("function", "slice_size"), [(ranked, JOBS_PER_SLICE), (awaited, ASYNC_JOBS_PER_SLICE)], ids=["plain", "async"]
-)
 @simulated
-async def test_a_backlog_is_saved_one_slice_at_a_time(started_early: list[str], function: Any, slice_size: int) -> None:
-    async with cluster(1, hosts=[__name__], config=CONFIG) as c:
-        await set_paused(c, function, is_paused=True)
-        await c.degrade_store(delay=0.02)
-        by_state = jobs_by_state(c)
-        await send_backlog(c, [BRIEF] * 600, function)
-        arriving: list[int] = []
-        async with asyncio.timeout(10):
-            while by_state[ShortJobState.QUEUED] < 600:
-                await asyncio.sleep(0.001)
-                if by_state[ShortJobState.QUEUED] >= 256:  # Nothing waited while the first page was taken in.
-                    arriving.append(by_state[ShortJobState.ARRIVING])
-        assert max(arriving) == slice_size
-
-
-@pytest.mark.slow
-@simulated
-async def test_a_slow_store_does_not_take_a_page_in_slice_by_slice(started_early: list[str]) -> None:
+async def test_a_handle_finds_a_job_at_the_end_of_a_slowed_backlog() -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await set_paused(c, ranked, is_paused=True)
-        await c.degrade_store(delay=0.5)
-        by_state = jobs_by_state(c)
-        await send_backlog(c, [BRIEF] * 512)
-        await c.until(lambda: by_state[ShortJobState.ARRIVING] == 256, 10, "the first page, at once")
-        await c.until(lambda: by_state[ShortJobState.QUEUED] > 256, 10, "the first slice of the second page")
-        # A slice makes three requests, so the other seven would take over 10 s one by one.
-        await c.until(lambda: by_state[ShortJobState.QUEUED] == 512, 6, "its other slices")
-
-
-@pytest.mark.slow
-@simulated
-async def test_a_handle_finds_a_job_at_the_end_of_a_slowed_backlog(started_early: list[str]) -> None:
-    async with cluster(1, hosts=[__name__], config=CONFIG) as c:
-        await set_paused(c, ranked, is_paused=True)
-        await c.degrade_store(delay=0.15)
-        ids = await send_backlog(c, [BRIEF] * 1000)
+        await c.degrade_store(delay=1.2)
+        ids = await send_backlog(c, [BRIEF] * 1500)
         loop = asyncio.get_running_loop()
         began = loop.time()
         # The order of delivery is not that of sending, so several handles are needed to have one of the last page.
@@ -321,11 +242,11 @@ async def test_a_handle_finds_a_job_at_the_end_of_a_slowed_backlog(started_early
 
 @pytest.mark.slow
 @simulated
-async def test_a_backlog_does_not_prolong_the_wait_for_jobs_of_other_functions(started_early: list[str]) -> None:
+async def test_a_backlog_does_not_prolong_the_wait_for_jobs_of_other_functions() -> None:
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await set_paused(c, ranked, is_paused=True)
-        await c.degrade_store(delay=0.15)
-        await send_backlog(c, [BRIEF] * 2000)
+        await c.degrade_store(delay=1)
+        await send_backlog(c, [BRIEF] * 4000)
         session = FakeTables[int]()()
         id = await c.send(session, declared, 0, BRIEF)
         await session.commit()
@@ -333,20 +254,20 @@ async def test_a_backlog_does_not_prolong_the_wait_for_jobs_of_other_functions(s
         began = c.now
         with pytest.raises(UnknownRun):
             await c.job_handle(declared, "never sent").result()
-        assert c.now - began < 14
-        assert jobs_by_state(c)[ShortJobState.QUEUED] < 2000, "the backlog should outlast a handle's usual wait"
+        assert c.now - began < 20
+        assert counts(c)[1] < 4000, "the backlog should outlast a handle's usual wait"
 
 
 @pytest.mark.slow
 @simulated
-async def test_small_bursts_do_not_prolong_the_wait_for_an_unknown_job(started_early: list[str]) -> None:
+async def test_small_bursts_do_not_prolong_the_wait_for_an_unknown_job() -> None:
     async def send_bursts() -> None:
         while True:
             session = FakeTables[int]()()
-            for number in range(JOBS_PER_SLICE + 8):
+            for number in range(40):
                 await c.send(session, ranked, number, BRIEF)
             await session.commit()
-            await asyncio.sleep(3)  # in virtual time; bursts come sooner than `SLOWING_MEMORY` ends
+            await asyncio.sleep(3)  # in virtual time
 
     async with cluster(1, hosts=[__name__], config=CONFIG) as c:
         await c.degrade_store(delay=STORE_DELAY)
@@ -355,5 +276,15 @@ async def test_small_bursts_do_not_prolong_the_wait_for_an_unknown_job(started_e
         with pytest.raises(UnknownRun):
             await c.job_handle(ranked, "never sent").result()
         sender.cancel()
-        assert len(begun) > 3 * JOBS_PER_SLICE
+        assert len(begun) > 100
         assert c.now - began < 14
+
+
+@simulated
+async def test_a_job_that_was_taken_ahead_of_a_long_one_goes_to_another_node() -> None:
+    async with cluster(1, hosts=[__name__], config=NodeConfig(job_workers=1)) as c:
+        await enqueue_backlog(c, [BRIEF] * 5 + [100, BRIEF])
+        await wait_for_starts(6)
+        await c.add()
+        await c.until(lambda: 6 in begun, 3, "the job behind the long one")
+        await c.kill(0)
