@@ -55,9 +55,12 @@ class JobService(Service):
         suspect_holder: The attempt of the one suspect that runs here, or the runner that is asking for one.
     """
 
-    def __init__(self, host: Host, durable: DurableLayer, node_calls: NodeCalls, *, hosts_by_value: bool) -> None:
+    def __init__(
+        self, host: Host, durable: DurableLayer, node_calls: NodeCalls, cluster: str, *, hosts_by_value: bool
+    ) -> None:
         self.host = host
         self.store = durable.store
+        self.cluster = cluster
         self.parents = durable.runs.parents
         self.ledgers: dict[str, JobLedger] = {}
         self.runners: dict[str, JobRunner] = {}

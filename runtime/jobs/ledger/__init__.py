@@ -7,5 +7,5 @@
   `node_rests` keeps a broken node from failing them all.
 * `sent_jobs` takes in what applications have sent, `schedule` adds the scheduled jobs, `outgoing` delivers follow-ups
   and wakes workflows, and `expiry` removes what is no longer kept.
-* `owner` runs all of that on the one node that writes the row.
+* `owner` runs all of that on the one node that writes the row, and enters it in the `directory`.
 """

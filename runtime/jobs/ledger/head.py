@@ -1,4 +1,4 @@
-"""`LedgerHead`: the state of a ledger that belongs to no single job. Each write stores all of it. No I/O and no clock."""
+"""`LedgerHead`: the state of a ledger that belongs to no single job. Each write stores it. No I/O and no clock."""
 
 import math
 from bisect import bisect_right
@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 from operator import itemgetter
 from typing import Any, Self
 
-from .keys import TIMER
-from .records import decode, encode
+from .keys import TIMER, JobList
+from .records import JobRecord, decode, encode
 
 SECOND = 1_000_000
 """In stamps."""
@@ -104,6 +104,8 @@ class LedgerHead:
         outgoing: The number of items that wait for each target.
         schedule: The stored form of the `Reminder` for the next scheduled job.
         scheduled_job: The id of the latest scheduled job.
+        causes: For the lists of retrying and of failed jobs, by the class of the exception: the number of jobs, and the
+            stamp since which there have been any.
     """
 
     stamp: int = 0
@@ -119,6 +121,7 @@ class LedgerHead:
     outgoing: dict[str, int] = field(default_factory=dict[str, int])
     schedule: list[Any] | None = None
     scheduled_job: str | None = None
+    causes: dict[str, dict[str, list[int]]] = field(default_factory=dict[str, dict[str, list[int]]])
 
     @classmethod
     def read(cls, value: bytes | None) -> Self:
@@ -150,6 +153,7 @@ class LedgerHead:
                 self.outgoing,
                 self.schedule,
                 self.scheduled_job,
+                self.causes,
             )
         )
 
@@ -158,6 +162,17 @@ class LedgerHead:
         first = max(self.stamp + 1, int(now * SECOND))
         self.stamp = first + count - 1
         return first
+
+    def count(self, job: JobRecord, change: int) -> None:
+        """Count a job that enters or leaves one of the `COUNTED_LISTS`. Its error must not change in between."""
+        name = job.listed_in
+        add_count(self.counts, name, change)
+        if name in (JobList.RETRYING, JobList.FAILED):
+            causes = self.causes.setdefault(name, {})
+            tally = causes.setdefault(job.exception, [0, job.stamp])
+            tally[0] += change
+            if tally[0] <= 0:
+                del causes[job.exception]
 
     def grants(self) -> dict[str, tuple[str, int]]:
         """Return the node and the token of each job that is held, by its id."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from ....actors.run_handle import RunStatus
 from ...durable.workflows.history.event_log import OVERHEAD, EmittedEvent, EventLog
-from .head import LedgerHead, add_count
+from .head import LedgerHead
 from .items import PAGE, LedgerItems
 from .keys import COUNTED_LISTS, TIMER, JobList, due_in, events_key, just_before, list_key, timer_key
 from .lines import BLOCK_MAX, JobLines
@@ -110,7 +110,7 @@ class JobLifecycle:
             return
         job.stamp = self.head.new_stamps(self.now)
         self.items.changes[list_key(name, job.stamp)] = encode([job.id])
-        add_count(self.head.counts, name, 1)
+        self.head.count(job, 1)
         if status == WAITING:
             self._set_timer(job)
 
@@ -123,7 +123,7 @@ class JobLifecycle:
             self._expiring[name].pop(job.id, None)
             return
         self.items.changes[list_key(name, job.stamp)] = None
-        add_count(self.head.counts, name, -1)
+        self.head.count(job, -1)
         if job.status == WAITING:
             assert job.due is not None
             self.items.changes[timer_key(job.due, job.stamp)] = None
@@ -172,9 +172,11 @@ class JobLifecycle:
         return True
 
     def retry(self, job: JobRecord) -> bool:
-        """Queue a job again that has failed or was cancelled, with all its tries. Return whether that is possible."""
-        has_call = job.call is not None or job.has_large_call
-        if job.status not in ENDED or job.status == DONE or not has_call:
+        """Queue an ended job again with all its tries, or end a backoff. Return whether that is possible."""
+        if job.listed_in is JobList.RETRYING:
+            self.enter(job, QUEUED)
+            return True
+        if job.status not in ENDED or (job.call is None and not job.has_large_call):
             return False
         self.enter(job, QUEUED)
         self.items.set_outcome(job, None, None)

@@ -18,6 +18,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, RingcastError, StoreError,
 
 from ...flow.wakeup import Signal
 from ...stores import Write, enqueued_items
+from .directory import DIRECTORY, missing_entry
 from .exchanges import ExchangeReply, JobExchange, JobOffer
 from .expiry import JobExpiry
 from .head import LedgerHead
@@ -42,9 +43,9 @@ PAYLOAD = encode([1, None, []])
 WATCH_SECONDS = 10.0
 """For how long one request waits for news of a job."""
 
-type JobChange = Literal["cancel", "force", "retry", "drop", "erase", "handled"]
-"""``force`` cancels without waiting for the attempt to stop. ``drop`` removes a job that waits for an operator, and
-``erase`` any job. ``handled`` says that a caller has got a failed job's error."""
+type JobChange = Literal["cancel", "force", "retry", "erase", "handled"]
+"""``force`` cancels without waiting for the attempt to stop, and also a failed job that waits for an operator.
+``erase`` removes any job. ``handled`` says that a caller has got a failed job's error."""
 
 
 class JobState(NamedTuple):
@@ -95,6 +96,8 @@ class JobLedger:
         self._items = LedgerItems(service.store, function.stored_name)
         self._head = LedgerHead()
         self._version = 0
+        self._missing_entry: str | None = None
+        """The key of its entry in the directory, until that is saved."""
         self._saved_progress: tuple[Any, ...] = ()
 
         self._requests: list[_Request] = []
@@ -154,12 +157,23 @@ class JobLedger:
             if not self._watchers[id]:
                 del self._watchers[id]
 
-    async def change(self, ids: Sequence[str], change: JobChange) -> list[bool | None]:
-        """Change some jobs. Return for each whether its status has allowed that, or None if it is unknown."""
+    async def change(
+        self, ids: Sequence[str], change: JobChange, seen: Sequence[Sequence[Any]] | None = None
+    ) -> list[bool | None]:
+        """Change some jobs. Return for each whether its status has allowed that, or None if it is unknown.
+
+        `seen` has each job's stamp, and whether it was running, when it was chosen. One that differs by now is left.
+        """
+
+        async def change_at(position: int) -> bool | None:
+            job = self._items.get(ids[position])
+            if job is None:
+                return None
+            is_as_seen = seen is None or tuple(seen[position]) == (job.stamp, job.id in self.holders.grants)
+            return is_as_seen and await self._change(job, change)
 
         async def stage() -> list[bool | None]:
-            jobs = [self._items.get(id) for id in ids]
-            return [None if job is None else await self._change(job, change) for job in jobs]
+            return [await change_at(position) for position in range(len(ids))]
 
         return await self._request(ids, stage)
 
@@ -240,7 +254,7 @@ class JobLedger:
         if change == "retry":
             return jobs.retry(job)
         is_cancellation = change in ("cancel", "force")
-        if (is_cancellation and job.status in ENDED) or (change == "drop" and job.listed_in is not JobList.FAILED):
+        if is_cancellation and job.status in ENDED and (change, job.listed_in) != ("force", JobList.FAILED):
             return False
 
         grant = self.holders.grants.get(job.id)
@@ -317,6 +331,9 @@ class JobLedger:
         if claimed is None:
             raise Unreachable("a node with a newer view has claimed it", certainty=NOT_SENT)
         self._version = claimed.ver
+        # Only its owner could tell whether a function that is sent by value has a host.
+        if not self.function.actor_class.actor.by_value:
+            self._missing_entry = await missing_entry(service.store, service.cluster, self.function.stored_name)
         groups: list[tuple[str, bytes]] = []
         if claimed.payload is not None:
             self._head = await items.head()
@@ -416,24 +433,25 @@ class JobLedger:
         if not (changes or sent_keys or progress != self._saved_progress):
             return  # Only the number of a holder's request may have changed, and that request has got nothing.
         changes[HEAD] = head.encoded()
-        deleted = tuple((key, False) for key in sent_keys)
-        items = tuple(changes.items())
+        if self._missing_entry is not None:  # A write has the entries of only one index, and needs an item.
+            await self._store_items({HEAD: await self._items.value(HEAD)}, DIRECTORY, {self._missing_entry: True})
+            self._missing_entry = None
+        await self._store_items(changes, enqueued_items.ROW, dict.fromkeys(sent_keys, False))
+        self._saved_progress = progress
+
+    async def _store_items(self, items: dict[str, bytes | None], index: str, entries: dict[str, bool]) -> None:
         write = Write(
             self._items.row,
             self._version,
             os.urandom(16),
             1,
             PAYLOAD,
-            None,
-            (),
-            None,
-            items,
-            enqueued_items.ROW,
-            deleted,
+            items=tuple(items.items()),
+            index_id=index,
+            entries=tuple(entries.items()),
         )
         await self._service.store.write(write)
         self._version += 1
-        self._saved_progress = progress
 
     # ---- after a write ----
 

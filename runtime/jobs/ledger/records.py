@@ -147,6 +147,11 @@ class JobRecord:
         """The Unix time of its end. A failed job that waits for an operator has none."""
         return self.stamp / 1e6 if self.status in ENDED and self.due is not None else None
 
+    @property
+    def exception(self) -> str:
+        """The class of the exception in `error`."""
+        return (self.error or "").partition(": ")[0]
+
     def has_expired(self, now: float) -> bool:
         """Return whether it is no longer kept. Its record may stay for a while after that."""
         return self.due is not None and self.due <= now and self.status in ENDED
