@@ -16,12 +16,11 @@ from ringcast.errors import CallError, RingcastError
 from ...stores import with_removal
 from .handles.cancelling import stage_cancel
 from .handles.requests import status_for_handle
-from .handles.retries import stage_next_attempt, stage_retry_of_archived, stage_retry_of_failed
+from .handles.retries import stage_retry_of_archived, stage_retry_of_failed
 from .history.archive import ArchivedRun, remove_archived
 from .history.keys import archive_item
 from .history.records import Cancellation
 from .history.selector import RunSelector
-from .history.status import RunStatus
 from .lifecycle.run import WorkflowRun
 from .operator_requests import OperatorRequests
 
@@ -129,12 +128,10 @@ class BulkChange(OperatorRequests):
             and status_for_handle(run) == "blocked"
         ):
             status = "blocked"
-        attempt = run.failed_attempt if isinstance(run, WorkflowRun) else None
         return self._run_selector.matches_state(
             status,
             run.header.error,
             has_ended=isinstance(run, ArchivedRun),
-            attempt_error=None if attempt is None else attempt.error,
         )
 
     async def _cancel_ahead_of_mailbox(self, key: Any, id: str) -> bool:
@@ -152,8 +149,6 @@ class BulkChange(OperatorRequests):
             return isinstance(run, WorkflowRun) and stage_cancel(runner, run, self._cancellation)
         if self._action == "drop":
             return await self._stage_drop(runner, run)
-        if run.status == RunStatus.WAITING and isinstance(run, WorkflowRun):
-            return stage_next_attempt(runner, run)
         if isinstance(run, WorkflowRun):
             stage_retry_of_failed(runner, run, self._from_step)
         else:

@@ -78,7 +78,7 @@ def stage_cancel(runner: WorkflowRunner, run: WorkflowRun, request: Cancellation
     if run.header.error is not None and not request.force:
         return False
     table.stage_cancellation(run, request)
-    if run.blocked_reason is not None and not (request.force or run.is_job):
+    if run.blocked_reason is not None and not request.force:
         runner.actor.log.warning(
             "a blocked run is cancelled, but can compensate and end only with code that fits it",
             actor=runner.cell.name,

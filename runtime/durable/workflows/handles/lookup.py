@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ringcast.errors import NOT_SENT, CodecError, RunCancelled, UnknownRun
 from ringcast.security.identity import HTTP_SIGNER
 
-from .....actors.job_target import is_job_class
 from .....actors.messages import Message, run_options
 from .....actors.run_handle import ID_MAX
 from ....activation.context.activation_context import caller_of
@@ -94,19 +93,6 @@ def _reply_target(envelope: Envelope) -> Any:
     return envelope.reply_to.first if isinstance(envelope.reply_to, IdempotentCall) else envelope.reply_to
 
 
-def _own_prefixes(runner: WorkflowRunner, envelope: Envelope) -> list[str | None]:
-    """Return the prefixes under which to search for the sender's own idempotency keys, in order.
-
-    A limited node has two for jobs: ``enqueue`` stores the name in its credential, and ``send`` its id. Neither can
-    change, because a repeated job would then miss its stored key, and run again.
-    """
-    prefix = key_prefix_of(envelope)
-    is_limited_node = prefix is not None and prefix.startswith("node ")
-    if is_limited_node and is_job_class(runner.cell.actor_class.actor.cls):
-        return [prefix, f"node {_reply_target(envelope).peer}: "]
-    return [prefix]
-
-
 async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelope: Envelope) -> Found | None:
     """Return the run of a workflow that has this id, among those that the sender of `envelope` may find by it.
 
@@ -115,11 +101,8 @@ async def find_run(runner: WorkflowRunner, handler: Message, id: object, envelop
     """
     if not isinstance(id, str) or len(id.removeprefix(FOR_HTTP_USER)) > ID_MAX:
         return None
-    for prefix in _own_prefixes(runner, envelope):
-        found = await _Search(runner, handler, id, prefix).find()
-        if found is not None:
-            return found
-    return _child_for_limited_host(runner, handler, id, envelope)
+    found = await _Search(runner, handler, id, key_prefix_of(envelope)).find()
+    return _child_for_limited_host(runner, handler, id, envelope) if found is None else found
 
 
 def _child_for_limited_host(runner: WorkflowRunner, handler: Message, id: str, envelope: Envelope) -> Found | None:
@@ -137,8 +120,7 @@ def find_own_live_run(runner: WorkflowRunner, handler: Message, id: object, enve
     """Return the live run that has this unique id, or this idempotency key of the sender's own. It reads no store."""
     if not isinstance(id, str):
         return None
-    runs = (_Search(runner, handler, id, prefix).own_live() for prefix in _own_prefixes(runner, envelope))
-    run = next((run for run in runs if run is not None), None)
+    run = _Search(runner, handler, id, key_prefix_of(envelope)).own_live()
     # A unique id finds a run of any workflow, so check that it is of this one, under its name or an alias.
     return (
         run if run is not None and run.header.method in runner.cell.actor_class.actor.names_of(handler.name) else None
@@ -277,24 +259,11 @@ def id_for(envelope: Envelope, unique_id: str, key: str | None) -> str:
 
 def unknown_run(cell: TransactionalCell, handler: Message, id: object) -> BaseException:
     """Return the `UnknownRun` for an id that finds nothing. It is marked as final, so a handle does not ask again."""
-    if is_job_class(cell.actor_class.actor.cls):
-        what = (
-            f"there is no job {cell.name}: it was not enqueued or committed, is still being delivered, or has ended "
-            f"and is not kept any more. @job(keep=…) keeps jobs for longer"
-        )
-    else:
-        what = (
-            f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is "
-            f"not kept any more. @handler(keep=…) keeps runs for longer"
-        )
+    what = (
+        f"{cell.name}.{handler.name} has no run {id!r:.100}: none has begun with that id, or it has ended and is "
+        "not kept any more. @handler(keep=…) keeps runs for longer"
+    )
     return mark_final(cell.error(UnknownRun, handler, what, NOT_SENT))
-
-
-def run_not_found(runner: WorkflowRunner, handler: Message, id: object) -> BaseException:
-    """Return the error for an id that `find_run` has not found. It says whether a job may wait in a backlog."""
-    cell = runner.cell
-    error = unknown_run(cell, handler, id)
-    return error
 
 
 async def outcome_of(

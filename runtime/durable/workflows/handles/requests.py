@@ -17,7 +17,7 @@ from ..lifecycle.run import WorkflowRun
 from .approvals import Answer, answer_of_caller, approvals_for_caller, exposed_names
 from .cancelling import TOKEN_MAX, cancel_in_turn, parse_request, refusal_of_force
 from .description import describe_steps, waits_for_lock
-from .lookup import Found, find_run, run_not_found
+from .lookup import Found, find_run, unknown_run
 from .senders import is_from_member
 
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ async def _require_run(runner: WorkflowRunner, id: object, call: Envelope) -> Fo
     """Return the run that a request names, or raise `UnknownRun`."""
     found = await find_run(runner, call.message, id, call)
     if found is None:
-        raise run_not_found(runner, call.message, id)
+        raise unknown_run(runner.cell, call.message, id)
     return found
 
 

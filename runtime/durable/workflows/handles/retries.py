@@ -1,4 +1,4 @@
-"""Carries out an operator's ``ringcast runs retry``, for a failed run, an archived one, or a job that is retrying.
+"""Carries out an operator's ``ringcast runs retry``, for a failed run or an archived one.
 
 Each function adds to the open transaction, and raises `ValueError` with the reason if the run cannot be retried.
 """
@@ -7,9 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from .....actors.job_target import is_job_class
 from ..history.archive import ArchivedRun, items_under, stored_records
-from ..history.attempts import JOB_STEP
 from ..history.format import EXTRAS_RECORD, extras_in
 from ..history.keys import CALL, OUTCOME, STEPS, archive_item
 from ..history.records import CANCEL, PARENT, RunHeader, RunMetadata, StepRecord
@@ -19,8 +17,6 @@ from .description import describe_steps
 
 if TYPE_CHECKING:
     from ..lifecycle.runner import WorkflowRunner
-
-_CANCELLED_JOB = "the job is cancelled, and a retry does not undo that; to run it, enqueue it again"
 
 
 def _rewind_to(step: str | None, records: list[StepRecord], metadata: RunMetadata) -> dict[str, StepRecord | None]:
@@ -40,8 +36,7 @@ def stage_retry_of_failed(runner: WorkflowRunner, run: WorkflowRun, from_step: s
     # Only a failed run has an `error`. A blocked one needs a deployment instead, and one that is ending is about to
     # give its failure to a caller.
     if run.header.error is None or run.blocked_reason is not None or runner.finisher.is_ending(run):
-        advice = "" if run.failed_attempt is None else ". To make its next attempt now, add --status waiting"
-        raise ValueError(f"the run is {run.status}; only one that has failed or ended can be retried{advice}")
+        raise ValueError(f"the run is {run.status}; only one that has failed or ended can be retried")
     changes = _rewind_to(from_step, list(run.records.values()), run.metadata)
     for name, record in changes.items():
         if record is not None:
@@ -52,23 +47,11 @@ def stage_retry_of_failed(runner: WorkflowRunner, run: WorkflowRun, from_step: s
     runner.stage_retry(run)
 
 
-def stage_next_attempt(runner: WorkflowRunner, run: WorkflowRun) -> bool:
-    """End the backoff of a job, so that it joins its queue. Return False unless it waits after a failed attempt."""
-    if run.failed_attempt is None or run.extras.ticket:
-        return False
-    runner.table.stage_record(run, run.records[JOB_STEP]._replace(due=None))
-    runner.slots.stage_queuing_again(run)
-    return True
-
-
 async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun, from_step: str | None) -> None:
     """Make an archived run live again under the same id, and resume it at its failed steps or at `from_step`."""
     cell = runner.cell
     table = runner.table
     id = archived.id
-    is_job = is_job_class(cell.actor_class.actor.cls)
-    if is_job and archived.status == "cancelled" and (from_step is None or not archived.is_whole):
-        raise ValueError(_CANCELLED_JOB)
     if from_step is None and archived.status != "failed":
         raise ValueError(f"the run is {archived.status}; to repeat a part of it, name a step with --from")
     if not archived.is_whole:
@@ -86,8 +69,6 @@ async def stage_retry_of_archived(runner: WorkflowRunner, archived: ArchivedRun,
     changes = _rewind_to(from_step, history, archived.metadata)
     unchanged = [record for record in history if record.name not in changes]
     is_cancelled = any(record.kind == CANCEL for record in unchanged)
-    if is_job and is_cancelled:  # A job has no compensation, so it would end again without running.
-        raise ValueError(_CANCELLED_JOB)
     page_keys = [key async for key, _ in items_under(cell.store, cell.row.name, archive_item(id, STEPS))]
     call_key = archive_item(id, CALL)
     call = (await cell.store.find_items(cell.row.name, [call_key]))[call_key]

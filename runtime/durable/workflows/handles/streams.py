@@ -37,7 +37,7 @@ from ..history.archive import ArchivedRun, stored_events
 from ..history.event_log import Follower, FollowerEvent
 from ..history.keys import FOR_HTTP_USER
 from ..lifecycle.run import WorkflowRun
-from .lookup import Found, StoredReply, find_run, outcome_of, run_not_found
+from .lookup import Found, StoredReply, find_run, outcome_of, unknown_run
 from .requests import status_for_handle, steps_of, wait_for_replay
 from .senders import is_from_member
 
@@ -125,7 +125,7 @@ class RunStreams:
                 yield answer
             return
         if found is None:
-            _fail(envelope, run_not_found(self._runner, handler, id))
+            _fail(envelope, unknown_run(self._runner.cell, handler, id))
             return
         if operation == "result":
             async for answer in self._result(envelope, handler, found, answers_at_once=option == AT_ONCE):

@@ -29,7 +29,6 @@ from .keys import (
     expiry_entry,
     is_unique_id,
     key_items,
-    retrying_entry,
 )
 from .reader import stored_runs
 from .records import RunHeader, RunMetadata, StepRecord, keys_of
@@ -241,7 +240,6 @@ async def remove_all(store: NodeStore, index: str, row: str, header: bytes | Non
         if RUNS in row_items.committed:
             live = await stored_runs(row_items)
             entries = [run.metadata.entry for run in live if run.metadata.entry]
-            entries += [entry for run in live if (entry := retrying_entry(run.metadata.entry)) is not None]
             entries += [approval.entry for run in live for approval in pending_in(run.records.values())]
     items: list[Removal] = []
 

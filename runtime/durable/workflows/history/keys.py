@@ -13,8 +13,7 @@ those, in items of the same row that begin with ``=``. They are erased with thei
 * ``=k<digest>`` leads from a workflow's name and an idempotency key to the unique id of an archived run.
 
 **The index.** A class's index has an entry for each run under its status, and one for each archived run under its
-expiry. A job that waits for another attempt has a second entry, so that it is found among any number of delayed ones.
-These begin with ``!``, as the name of no index of an application does.
+expiry. These begin with ``!``, as the name of no index of an application does.
 
 Stored data depends on all of these formats.
 """
@@ -177,11 +176,6 @@ def listed_after(status: str, place: str) -> str:
     prefix = f"!{_LETTERS[status]}"
     # "~" sorts after each hexadecimal digit, so the entry at `place` itself is left out.
     return f"{prefix}{place}~" if place else prefix
-
-
-def retrying_entry(status_entry: str) -> str | None:
-    """Return the second entry of a retrying job, given its first. None unless that lists it as waiting."""
-    return RETRYING + status_entry if status_entry.startswith(listed_after("waiting", "")) else None
 
 
 def expiry_entry(expires: int, listed: IndexEntry) -> str:

@@ -57,8 +57,6 @@ class StatusEvent(enum.Enum):
     """It has recorded an outcome."""
     SUSPENDED = "suspended"
     """It has done nothing but wait for a while."""
-    HELD_UP = "held_up"
-    """It is a job that has its slot, and waits for a device. Unlike `SUSPENDED`, this keeps its count of crashes."""
     CANCELLED = "cancelled"
     """Somebody has asked it to cancel."""
     CONTINUED = "continued"
@@ -118,8 +116,6 @@ def after(header: RunHeader, event: StatusEvent, error: str = "", failure: list[
             return header._replace(is_suspended=False, crashes=0)
         case StatusEvent.SUSPENDED:
             return header._replace(is_suspended=True, crashes=0)
-        case StatusEvent.HELD_UP:
-            return header._replace(is_suspended=True)
         case StatusEvent.CONTINUED:
             return header._replace(is_cancelled=False, is_suspended=False, crashes=0)
         case StatusEvent.RAISED:

@@ -31,14 +31,14 @@ def count_end(
 
 
 def duration_of(run: WorkflowRun) -> float | None:
-    """Return the seconds of a job's last attempt, or those from a workflow's first step to the end of its last.
+    """Return the seconds from a run's first step to the end of its last, which leaves out the time in its queue.
 
-    Both leave out the time in the queue. Call this before the run's end is staged, which rewinds failed steps.
+    Call this before the run's end is staged, which rewinds failed steps.
     """
     # The times alternate between beginnings and ends, in milliseconds.
     of_steps = [record.times for record in run.records.values() if record.times and len(record.times) % 2 == 0]
     if not of_steps:
         return None
-    began = min(times[-2] if run.is_job else times[0] for times in of_steps)
+    began = min(times[0] for times in of_steps)
     ended = max(times[-1] for times in of_steps)
     return max(ended - began, 0) / 1000  # The clock may have been set back in between.

@@ -83,14 +83,12 @@ class FailedRuns:
     Attributes:
         dead_lettered: What operators see of each run, by its id.
         failures: The failed runs among them, if ``ringcast runs`` can find them.
-        blocked_jobs: For each blocked job among them that holds no slot, the name and the limit of its queue.
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
     def __init__(self, node: FailedRunsOfNode, actor_class: HostedClass, key: Any) -> None:
         self.dead_lettered: dict[str, dict[str, Any]] = {}
         self.failures: dict[str, RunFailure] = {}
-        self.blocked_jobs: dict[str, tuple[str, int]] = {}
         self.due: float | None = None
         self._node = node
         self._actor = (actor_class, key)
@@ -103,13 +101,6 @@ class FailedRuns:
             self.failures[run.id] = _failure_of(actor_class, run, run.header.error)
         else:
             self.failures.pop(run.id, None)
-        # While a blocked job has a ticket, its queue counts it.
-        is_counted_here = is_stored and run.is_blocked_job and not run.extras.ticket
-        queue = _queue_and_limit(actor_class, run.header.method) if is_counted_here else None
-        if queue is None:
-            self.blocked_jobs.pop(run.id, None)
-        else:
-            self.blocked_jobs[run.id] = queue
         # A run has a `stop_reason` exactly while it is failed or blocked. The fields are those of a stuck message.
         if is_stored and run.stop_reason is not None:
             self.dead_lettered[run.id] = {
@@ -121,7 +112,6 @@ class FailedRuns:
                 "is_put_aside": True,
                 "is_run": True,
                 "is_blocked": run.header.error is None,
-                "is_job": run.is_job,
                 "is_grouped": run.id in self.failures,
                 "tries": 1,
                 "waiting": 0,

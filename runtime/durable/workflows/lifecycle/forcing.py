@@ -1,7 +1,7 @@
 """`ForcedEnds`: ends a run for ``cancel(force=True)``, in any status and without compensation.
 
 The request is saved first, as a cancellation with a mark. So if the node crashes before the run's end is saved, the
-next activation finishes the job.
+next activation ends it.
 """
 
 from __future__ import annotations

@@ -13,10 +13,7 @@ if TYPE_CHECKING:
     from ..run_queue.ended_jobs import EndedJobs
     from ..run_queue.node_queues import NodeRunQueues
     from .crash_suspects import CrashSuspects
-    from .lost_nodes import LostNodeJobs
-    from .moving_jobs import MovingJobs
     from .parent_wakeups import ParentWakeups
-    from .retrying_jobs import RetryingJobs
 
 
 class NodeServices(FailedRunsOfNode, Protocol):
@@ -28,10 +25,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
         parents: Wakes the workflows that wait for a child.
         run_queues: Reaches the queues behind ``concurrency=``.
         ended_jobs: Counts the runs of those queues that end here.
-        retrying_jobs: The jobs that wait for another attempt.
         crash_suspects: Resumes the runs that have shared several crashes one at a time.
-        lost_node_jobs: The jobs that have been running on several lost nodes.
-        moving_jobs: The jobs that are between two nodes, and whose next start counts no crash.
         unsaved_steps: The results that steps could not save.
         warned: The class and the topic of each warning that is logged only once, and has been.
         replays: Whether a test has asked for each run to be evicted and replayed after each step.
@@ -42,10 +36,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
     parents: ParentWakeups
     run_queues: NodeRunQueues
     ended_jobs: EndedJobs
-    retrying_jobs: RetryingJobs
     crash_suspects: CrashSuspects
-    lost_node_jobs: LostNodeJobs
-    moving_jobs: MovingJobs
     unsaved_steps: UnsavedSteps
     warned: set[tuple[str, str]]
     replays: bool

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from ..history.attempts import JOB_STEP, FailedAttempt, failed_attempt_in
 from ..history.event_feed import EventFeed
-from ..history.records import INTERNAL, NEEDS_JOB, NO_EXTRAS, NO_METADATA, RunExtras, RunHeader, RunMetadata, StepRecord
+from ..history.records import INTERNAL, NO_EXTRAS, NO_METADATA, RunExtras, RunHeader, RunMetadata, StepRecord
 from ..history.status import RunStatus, status_of
 from ..replay.idleness import BUSY, Idleness
 
@@ -25,8 +24,6 @@ class WorkflowRun:
     Attributes:
         id: A random text that names it for good.
         call: Its encoded arguments, trace and caller. They are dropped once an execution has decoded them.
-        job_call: For a job, what `call` was before it was dropped. Its ``on_failure`` gets the same arguments.
-        for_sentry: For a job that is failing, what Sentry's SDK has recorded in its last attempt. It is not stored.
         call_bytes: The size that `call` had.
         records: Its history, by name. A result is dropped from here once the handler has got it.
         last_order: The highest number that any of its records has been given.
@@ -63,8 +60,6 @@ class WorkflowRun:
     handover: ExecutionHandover | None = None
     ended_as: str | None = None
     unstored: Exception | None = None
-    job_call: bytes = b""
-    for_sentry: dict[str, Any] | None = None
 
     @property
     def status(self) -> RunStatus:
@@ -77,34 +72,12 @@ class WorkflowRun:
         return self.blocked_reason if self.header.error is None else self.header.error
 
     @property
-    def is_job(self) -> bool:
-        """Whether it is the run of a ``@job``, which holds a slot only for its attempts, and never compensates."""
-        return NEEDS_JOB in self.extras.needs
-
-    @property
-    def is_blocked_job(self) -> bool:
-        """Whether it is a job that waits for code that fits it."""
-        return self.blocked_reason is not None and self.header.error is None and self.is_job
-
-    @property
-    def failed_attempt(self) -> FailedAttempt | None:
-        """If it is a job that waits for the time of another attempt, the one that has failed."""
-        if self.is_job and self.status is RunStatus.WAITING:
-            return failed_attempt_in(self.records.get(JOB_STEP))
-        return None
-
-    @property
-    def waits_without_slot(self) -> bool:
-        """Whether it is queued, or is a job that waits for the time of an attempt."""
-        return self.metadata.is_queued or (self.is_job and not self.extras.slot)
-
-    @property
     def is_cancelled_in_queue(self) -> bool:
         """Whether it was cancelled before it took any step, so that it ends without being executed."""
         is_cancelled = self.metadata.is_queued and self.header.is_cancelled and self.header.error is None
         # A failed run that a retry has queued again has taken steps, and must get the chance to compensate.
         # The records whose names begin with `INTERNAL` are the engine's own, such as that of the cancellation.
-        return is_cancelled and (self.is_job or all(name[0] == INTERNAL for name in self.records))
+        return is_cancelled and all(name[0] == INTERNAL for name in self.records)
 
     @property
     def idleness(self) -> Idleness:

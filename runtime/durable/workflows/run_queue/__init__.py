@@ -13,15 +13,11 @@ gets a new *ticket*, which all requests carry. A ticket that has left the run's 
 A repeated or late request is harmless: at worst it adds an entry whose ticket is gone, which step 4 removes. A slot is
 freed only after its run's end is in the store, so no timing can break a declared limit.
 
-Jobs with ``concurrency=None`` are limited by the worker processes themselves. A short one passes its slot on as soon as
-its function has returned, and the next job starts *early*, before step 2 is saved.
-
 * `node_queues` carries the requests between nodes.
 * `keeper` is the activation of one queue, and `actor` its class.
 * `stored_tickets` reads what the row of a run says about its ticket.
-* `declared` finds a run's queue, group and priority in the deployed code, and `slot_counts` the queue's limit.
+* `declared` finds a run's queue, group and priority in the deployed code.
 * `rules` decides which runs start, and `head_cache` keeps the next ones in memory.
-* `early_starts` decides when a job may start early, and `next_in_line` which one.
 * `ended_jobs` counts the runs that end on a node, for operators.
 
 The run's side is `lifecycle.run_slots`.

@@ -160,7 +160,8 @@ RPC_METHODS = {
     "indexes": NO_DATA,
     "wake_parent": NO_DATA,
     **each(
-        "update_run_queue start_queued_run run_limits pass_slots", "for full members only: see integration/test_jobs.py"
+        "update_run_queue start_queued_run restart_job run_limits",
+        "for full members only: see integration/test_jobs.py",
     ),
 }
 
