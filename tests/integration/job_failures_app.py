@@ -16,7 +16,6 @@ from sentry_sdk.integrations.asyncio import AsyncioIntegration, patch_asyncio
 from sentry_sdk.integrations.logging import LoggingIntegration
 
 from ringcast import Backoff, Node, NodeConfig, current_job, job
-from ringcast.runtime.jobs.short import service
 
 MODE = os.environ.get("SENTRY_MODE")
 
@@ -139,6 +138,5 @@ async def main(cases: list[list[str]]) -> None:
     print(json.dumps({"records": sorted(records.actors), "noted": sorted(noted)}))
 
 
-def run(*, has_short_jobs: bool) -> None:
-    service.IS_ENABLED = has_short_jobs
+def run() -> None:
     asyncio.run(main(json.loads(sys.argv[1])))

@@ -1,4 +1,4 @@
-"""An async job can use ``current_run().context`` in the same way, whether or not its actor has been started."""
+"""An async job can use ``current_run().context`` as a handler uses its own."""
 
 from __future__ import annotations
 
@@ -10,9 +10,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, Backoff, Context, DurableActor, current_run, job, props
-from ringcast.runtime.jobs.short.job import WAKE_AFTER
-from ringcast.testing import cluster, run, simulated
-from tests.job_paths import short_jobs
+from ringcast.testing import cluster, simulated
 
 events: list[Any] = []
 
@@ -107,13 +105,23 @@ async def until(context: Context) -> Any:
     return await context.until(lambda: "true", timeout=0.5)
 
 
-USES: dict[str, Callable[[Context], Awaitable[Any]]] = {
-    use.__name__: use
-    for use in (
-        *(attributes, refs, shared_objects),  # These need no actor.
-        *(turn, rolled_back_turn, task, task_left_behind, failing_task, enter, isolate, spawn, until),
-    )
+EVENTS: dict[Callable[[Context], Awaitable[Any]], list[Any]] = {
+    attributes: [[True, None, (), None, True]],
+    refs: ["called", "called"],
+    shared_objects: [3],
+    turn: ["sent", None],
+    rolled_back_turn: [None],
+    task: ["called", "called"],
+    task_left_behind: ["sent", None],
+    failing_task: ["attempt", None],
+    enter: ["closed", "open"],
+    isolate: ["QUIET"],
+    spawn: ["the child has stopped", "pong"],
+    until: ["true"],
 }
+"""The effects of each use, and then its result."""
+
+USES = {use.__name__: use for use in EVENTS}
 
 
 def own_context() -> Context:
@@ -123,45 +131,36 @@ def own_context() -> Context:
 
 
 @job(name="context.using")
-async def using_context(use: str, after: float) -> Any:
-    context = own_context()
-    await asyncio.sleep(after)
-    return await USES[use](context)
+async def using_context(use: str) -> Any:
+    return await USES[use](own_context())
 
 
-@pytest.mark.parametrize("after", [0, 2 * WAKE_AFTER], ids=["at once", "after the actor's start"])
 @pytest.mark.parametrize("use", USES)
-def test_both_paths_give_the_same_result_and_effects(use: str, after: float) -> None:
-    async def main() -> None:
-        async with cluster(1, hosts=[__name__]) as c:
-            await c.degrade_store(delay=0.002)
-            handle = await c.enqueue(using_context, use, after)
-            await asyncio.sleep(10)
-            events.append(await handle.result())
-
-    def observed(is_short: bool) -> list[str]:
-        events.clear()
-        with short_jobs(is_short):
-            run(main)
-        return sorted(map(repr, events))
-
-    assert observed(is_short=True) == observed(is_short=False)
+@simulated
+async def test_each_use_has_its_result_and_effects(use: str) -> None:
+    events.clear()
+    async with cluster(1, hosts=[__name__]) as c:
+        await c.degrade_store(delay=0.002)
+        handle = await c.enqueue(using_context, use)
+        await asyncio.sleep(10)
+        events.append(await handle.result())
+    assert events == EVENTS[USES[use]]
 
 
 @job(name="context.fenced", tries=2, backoff=Backoff(first=60, limit=60))
 async def fenced() -> None:
     first = own_context().epoch
-    await asyncio.sleep(2 * WAKE_AFTER)
+    await asyncio.sleep(2)
     events.append((first, own_context().epoch))
     if len(events) == 1:
         raise ConnectionError
 
 
 @simulated
-async def test_the_epoch_stays_during_an_attempt_and_rises_with_the_next_activation() -> None:
+async def test_the_epoch_stays_during_an_attempt_and_rises_with_the_next_one() -> None:
     events.clear()
     async with cluster(1, hosts=[__name__]) as c:
         await c.enqueue(fenced)
         await c.until(lambda: len(events) == 2, 120, "the second attempt")
-    (before_actor, with_actor), (of_retry, _) = events
-    assert before_actor == with_actor < of_retry
+    (at_start, at_end), (of_retry, _) = events
+    assert at_start == at_end < of_retry

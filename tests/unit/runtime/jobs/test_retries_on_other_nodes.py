@@ -10,9 +10,9 @@ from collections.abc import Iterator
 from typing import Any, NamedTuple
 
 import pytest
-from ringcast.runtime.jobs.moves.timing import better_hosts
 
 from ringcast import Backoff, Device, Labels, NodeConfig, RunCancelled, RunHandle, current_job, job
+from ringcast.runtime.jobs.ledger.holders import better_hosts
 from ringcast.testing import Cluster, cluster, run, simulated
 
 
@@ -101,15 +101,11 @@ async def enqueue_on_broken_node(c: Cluster, function: Any, *args: Any) -> RunHa
 
 
 async def enqueue_on_first_node(c: Cluster) -> RunHandle[None]:
-    """Break the first node, and enqueue a job that the ring gives to it."""
+    """Break the first node, and enqueue a job that only this node is ready for."""
     clusters.append(c)
     broken.add(c.node(0))
     await c.settled()
-    while True:
-        handle = await c.enqueue(stitch)
-        if c.owner(c.ref(stitch.actor_class, handle.id)) in broken:
-            return handle
-        await handle.cancel()
+    return await c.enqueue(stitch)
 
 
 def ran_on_broken_node(handle: RunHandle[None]) -> list[bool]:
@@ -126,7 +122,7 @@ def pauses(handle: RunHandle[None]) -> list[float]:
     [("a", "bc", ""), ("aa", "bc", "bc"), ("aab", "bc", "c"), ("aabc", "bc", "bc"), ("aabb", "b", ""), ("aa", "", "")],
 )
 def test_a_retry_prefers_the_hosts_with_the_fewest_failures(failed_on: str, others: str, expected: str) -> None:
-    assert better_hosts(failed_on, "a", others, may_repeat_here=True) == tuple(expected)
+    assert better_hosts(failed_on, "a", "a" + others, may_repeat_here=True) == list(expected)
 
 
 @pytest.mark.parametrize("function", [stitch, patient], ids=["at once", "after leaving memory"])

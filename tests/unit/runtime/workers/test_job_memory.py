@@ -20,7 +20,6 @@ from ringcast.runtime.workers import service
 from ringcast.runtime.workers.jobs import job_workers, pool_memory
 from ringcast.system.hardware import memory_limit
 from ringcast.testing import cluster, simulated
-from tests.job_paths import short_jobs
 from tests.unit.runtime.isolation.devices import is_running
 from tests.unit.runtime.places import new_cluster
 from tests.unit.runtime.workers.applications import MIB, imported, node_for, result_of, times_warned, until
@@ -102,11 +101,6 @@ async def test_a_job_beyond_the_limit_fails_alone_and_its_process_is_replaced(ap
 
 @pytest.mark.slow
 async def test_reaching_the_limit_uses_a_try_and_subprocesses_count_too(app: Any) -> None:
-    with short_jobs(False):
-        await check_tries_and_subprocesses(app)
-
-
-async def check_tries_and_subprocesses(app: Any) -> None:
     async with node_for(app, job_memory=100 * MIB) as node:
         assert await result_of(node, app.take_at_first) == 2
         with pytest.raises(MemoryError, match="job_memory"):

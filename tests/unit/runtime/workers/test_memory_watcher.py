@@ -14,7 +14,6 @@ import pytest
 from ringcast import Node
 from ringcast.interpreter.gil import IS_FREE_THREADED
 from ringcast.system.memory_use import private_bytes
-from tests.job_paths import short_jobs
 from tests.unit.runtime.isolation.devices import is_running
 from tests.unit.runtime.workers.applications import MIB, imported, node_for, result_of, times_warned, until
 
@@ -320,20 +319,18 @@ async def test_an_error_that_follows_the_limit_gets_a_note_and_keeps_its_type(ap
     assert sum(note.startswith("Before this") and "job_memory" in note for note in raised.value.__notes__) == 1
 
 
-@pytest.mark.parametrize("is_short", [True, False])
-async def test_a_job_that_lacks_room_in_a_used_process_is_repeated_once_without_a_try(app: Any, is_short: bool) -> None:
+async def test_a_job_that_lacks_room_in_a_used_process_is_repeated_once_without_a_try(app: Any) -> None:
     attempts = app.FOLDER / "attempts"
-    with short_jobs(is_short):
-        async with node_for(app, job_memory=LIMIT_MIB * MIB, job_workers=1) as node:
-            await result_of(node, app.use_model)
-            await result_of(node, app.evaluate, "kept.append(model)")
-            assert await result_of(node, app.evaluate, "note_and_take(50)") == "fitted"
-            assert attempts.read_text().split() == ["1"] * 2
-            assert times_warned(node, "in a used process") == 1
+    async with node_for(app, job_memory=LIMIT_MIB * MIB, job_workers=1) as node:
+        await result_of(node, app.use_model)
+        await result_of(node, app.evaluate, "kept.append(model)")
+        assert await result_of(node, app.evaluate, "note_and_take(50)") == "fitted"
+        assert attempts.read_text().split() == ["1"] * 2
+        assert times_warned(node, "in a used process") == 1
 
-            with pytest.raises(MemoryError, match="job_memory"):
-                await result_of(node, app.evaluate, "note_and_take(600)")
-            assert attempts.read_text().split() == ["1"] * 4
+        with pytest.raises(MemoryError, match="job_memory"):
+            await result_of(node, app.evaluate, "note_and_take(600)")
+        assert attempts.read_text().split() == ["1"] * 4
 
 
 async def test_a_memory_error_that_is_not_the_limits_is_not_repeated(app: Any, node: Node) -> None:

@@ -18,7 +18,6 @@ import pytest
 from ringcast import Node, WorkerLost
 from ringcast.system import sigterm_guard
 from ringcast.system.sigterm_guard import SigtermCase
-from tests.job_paths import short_jobs
 from tests.unit.runtime.isolation.devices import is_running
 from tests.unit.runtime.workers.applications import imported, node_for, result_of, times_warned, until
 
@@ -229,9 +228,8 @@ async def test_a_job_that_fails_afterwards_runs_again_without_using_a_try(worker
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_short", [True, False])
-async def test_a_timeout_afterwards_uses_no_try_either(tmp_path: Path, is_short: bool) -> None:
-    with imported(tmp_path, APPLICATION) as app, short_jobs(is_short):
+async def test_a_timeout_afterwards_uses_no_try_either(tmp_path: Path) -> None:
+    with imported(tmp_path, APPLICATION) as app:
         async with node_for(app) as node:
             worker = Worker(node, app)
             run = await node.enqueue(app.hang_once)
@@ -340,12 +338,11 @@ async def test_an_isolated_object_alone_is_ended(worker: Worker) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_short", [True, False])
 async def test_the_wait_for_the_servers_signal_does_not_turn_an_error_into_a_timeout(
-    tmp_path: Path, is_short: bool, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sigterm_guard, "TOGETHER_SECONDS", 40)
-    with imported(tmp_path, APPLICATION) as app, short_jobs(is_short):
+    with imported(tmp_path, APPLICATION) as app:
         async with node_for(app) as node:
             with pytest.raises(subprocess.CalledProcessError):
                 await result_of(node, app.lose_subprocess)
