@@ -215,6 +215,10 @@ class JobAttempt:
             await self._runner.wait_for_loop()
         elif not await self._reserve_process():
             return _FOR_ANOTHER_HOST
+        elif grant.has_other_host and self._reservation is not None and self._reservation.failure is not None:
+            text = as_text(self._encode_failure(self._reservation.failure))
+            self._host.log.warning("a job gets no process here, and waits for another node", **self._log_fields(), error=text)
+            return _FOR_ANOTHER_HOST._replace(error=text)
         set_turn(Turn(self.cell, 1, envelope))
         return await self._call(envelope)
 

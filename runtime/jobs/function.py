@@ -99,7 +99,7 @@ class HostedFunction:
         classes = self._host.classes
         is_known = job.definition is not None and classes.named(job.definition).is_here
         name = job.definition if job.definition is not None and is_known else self.actor_class.name
-        return name, classes.blob(name)
+        return name, classes.blob(name) if classes.named(name).actor.can_travel else None
 
     # ---- calls ----
 

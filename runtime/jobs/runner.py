@@ -101,7 +101,10 @@ class JobRunner:
         self._woken()
 
     def wake(self) -> None:
-        """Look at the room again."""
+        """Look at the room again. A node that takes no more jobs hands back those whose functions it has not called."""
+        for attempt in () if self._may_take else self.attempts.values():
+            if attempt.began is None:
+                attempt.stop()
         self._woken()
 
     def close(self) -> None:

@@ -250,7 +250,7 @@ class JobService(Service):
         actor_class = self.class_named(job.name)
         if is_hosted and (job.name in self.ledgers or self.owner_of(actor_class) != host.node_id):
             return
-        if job._schedule is None and (self.store.if_open is None or not await self._has_stored_jobs(job.name)):
+        if job._schedule is None and (self.store.store_id is None or not await self._has_stored_jobs(job.name)):
             return
         # The owner may not know a notebook's job. The request takes the class along.
         await self.ask_once(actor_class, rpc.ENQUEUE_JOBS, [[]])
@@ -362,7 +362,7 @@ class JobService(Service):
         return asyncio.gather(self._finish_attempts(max_wait), actors) if self.runners else actors
 
     async def _finish_attempts(self, max_wait: float) -> None:
-        self.is_leaving = True
+        await self.prepare_to_leave(max_wait)
         for seconds in (max_wait, HAND_BACK_SECONDS):
             deadline = monotonic() + seconds
             while self.host.job_attempts and monotonic() < deadline:  # noqa: ASYNC110

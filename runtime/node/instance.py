@@ -305,6 +305,7 @@ class NodeInstance:
         serve_unpickled_refs(self._router, self.options.cluster, host.classes)
         self.state = "running"
         self.parts.durable.view_changed()  # fire reminders that came due before actors could run here
+        self.parts.jobs.search_soon()
         self._start_finished.set()
 
     def _log_start(self) -> None:

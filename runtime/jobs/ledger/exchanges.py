@@ -52,6 +52,7 @@ class AttemptResult(NamedTuple):
         result_stamp: See `JobRecord`.
         follow_ups: The stored name of the function, and the `NewJob`, for each job that it has enqueued.
         lacks_code: Whether it is handed back because this node's code does not fit its arguments, or lacks its task.
+            With an `error`, the node could not prepare a process.
     """
 
     status: RunStatus

@@ -121,6 +121,8 @@ class JobHolders:
         if is_cancelled:
             jobs.end(job, CANCELLED)
         elif result.lacks_code:
+            if result.error is not None:
+                self._rests.count(node, token / SECOND, jobs.now, has_failed=True)
             job.lacking = [*job.lacking, _with_incarnation(node, holder.incarnation)][-FAILED_NODES_KEPT:]
             if len(self._head.aside) < ASIDE_MAX:
                 jobs.hand_back(job)

@@ -11,6 +11,9 @@ from typing import NamedTuple
 RESTS = (1.0, 4.0, 15.0, 60.0)
 """The seconds after a node's second, third, fourth and further failure in a row."""
 
+ROUNDING = 1e-5
+"""Seconds by which a job that was granted in the same write as a failure may seem to have begun before it."""
+
 
 class _Streak(NamedTuple):
     """How many attempts have failed one after the other, and when the latest did."""
@@ -41,7 +44,7 @@ class NodeRests:
         streak = self._streaks.get(node, _NO_STREAK)
         if not has_failed:
             self.forget(node)
-        elif began >= streak.at:
+        elif began >= streak.at - ROUNDING:
             self._streaks[node] = _Streak(streak.length + 1, now)
 
     def forget(self, node: str) -> None:

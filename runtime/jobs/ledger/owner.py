@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from ringcast._timing.clock import monotonic
 from ringcast._timing.yielding import pause
-from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, RingcastError, StoreError, Unreachable
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, RingcastError, StoreError, Unreachable
 
 from ...flow.wakeup import Signal
 from ...stores import Write, enqueued_items
@@ -311,7 +311,7 @@ class JobLedger:
                 if self._has_news:
                     await pause()  # A store in memory may never suspend a step.
         except Exception as error:
-            if not isinstance(error, RingcastError):
+            if isinstance(error, CodecError) or not isinstance(error, RingcastError):
                 self._host.log.exception("the ledger of a job has failed", job=self.function.stored_name)
             self.close(error)
             self._service.reopen_later()

@@ -333,6 +333,11 @@ class Reservation:
         """Release the reservation."""
         self.release()
 
+    @property
+    def failure(self) -> Exception | None:
+        """Before `run`, why the process could not be started or prepared."""
+        return self._failure
+
     async def run(
         self, attempt: Callable[..., object], /, *args: object, on_item: Callable[[Any], object] | None = None
     ) -> Any:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import inspect
-from collections.abc import Collection
+from collections.abc import AsyncGenerator, Collection
 from typing import Any, NamedTuple
 
 from ringcast import Actor, handler
@@ -84,6 +85,24 @@ async def set_paused(c: Cluster, function: Any, *, is_paused: bool) -> PauseCoun
         return PauseCounts(len(ledger.holders.grants), ledger.jobs.head.waiting_times.total)
 
     return await queue_node(c, function).run(at_owner)
+
+
+@contextlib.asynccontextmanager
+async def only_on(c: Cluster, taker: ClusterNode) -> AsyncGenerator[None]:
+    """Keep all nodes but one from taking jobs."""
+    others = [node for node in c.running if node is not taker]
+
+    async def pause(node: Any) -> None:
+        node._parts.jobs.host.workers.job_line.pause()
+
+    async def resume(node: Any) -> None:
+        node._parts.jobs.host.workers.job_line.resume()
+
+    for node in others:
+        await node.run(pause)
+    yield
+    for node in others:
+        await node.run(resume)
 
 
 def stored_entries(c: Cluster) -> int:

@@ -163,7 +163,7 @@ async def test_only_a_successful_attempt_enqueues_jobs() -> None:
     async with cluster(2) as c:
         with pytest.raises(ValueError):  # noqa: PT011
             await (await c.enqueue(fan_out, 2)).result()
-        with pytest.raises(CodecError, match="cannot send"):
+        with pytest.raises(CodecError, match="cannot enqueue"):
             await (await c.enqueue(fan_out, 0, is_storable=False)).result()
         _, delayed = await (await c.enqueue(fan_out, 1)).result()
         await asyncio.sleep(1)

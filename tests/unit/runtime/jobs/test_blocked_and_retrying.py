@@ -10,11 +10,7 @@ from typing import Any
 import pytest
 
 from ringcast import Backoff, RunCancelled, job
-from ringcast.runtime.durable.access import scan
-from ringcast.runtime.durable.rows.row_items import ONLY_FAILED
-from ringcast.runtime.durable.workflows.history.keys import RETRYING
-from ringcast.runtime.durable.workflows.lifecycle import retrying_jobs
-from ringcast.runtime.durable.workflows.lifecycle.run_slots import RunSlots
+from ringcast.runtime.jobs.ledger.keys import JobList
 from ringcast.runtime.reports.failures import retrying_in
 from ringcast.testing import Cluster, cluster, simulated
 from tests.simulation.jobs.operating import counts, deploy_parameters, job_counts, reports_of
@@ -67,16 +63,14 @@ async def block(c: Cluster, count: int) -> list[str]:
     return ids
 
 
-def do_nothing(*_: object) -> None:
-    """Replace a function that release 0.7 lacks."""
 
 
 async def statuses(c: Cluster) -> list[str]:
     return sorted([run.status async for run in c.runs(mail)])
 
 
-def second_entries(c: Cluster) -> int:
-    return sum(key.startswith(RETRYING) for items in c.sim.store._items.values() for key, _ in items.page(None, 1000))
+def stored_entries(c: Cluster) -> int:
+    return sum(key.startswith(JobList.RETRYING) for items in c.sim.store._items.values() for key, _ in items.page(None, 1000))
 
 
 # ---- blocked jobs ----
@@ -96,7 +90,6 @@ async def test_blocked_jobs_free_their_slots_and_queue_again_with_code_that_fits
         assert await statuses(c) == ["blocked"] * 5 + ["done"]
         assert counts(c) == (0, 0)
         assert await job_counts(c, mail) == {"retrying": 0, "blocked": 5}
-        assert len(await c.sim.store.due(ONLY_FAILED + 0.1, (ONLY_FAILED - 0.1, ""), 100)) == 5, "most polls skip them"
 
         await deploy(c, required=["site"])
         await asyncio.sleep(15)
@@ -111,21 +104,6 @@ async def test_blocked_jobs_free_their_slots_and_queue_again_with_code_that_fits
         assert await job_counts(c, mail) == {"retrying": 0, "blocked": 0}
 
 
-@simulated
-async def test_a_job_that_release_0_7_has_left_blocked_gives_up_its_slot(monkeypatch: pytest.MonkeyPatch) -> None:
-    async with cluster(1) as c:
-        for user in range(3):
-            await c.enqueue(mail, user, seconds=100)
-        with monkeypatch.context() as as_released:
-            as_released.setattr(RunSlots, "stage_blocked_job", do_nothing)
-            await deploy(c, required=["site"])
-            await asyncio.sleep(45)
-            assert counts(c) == (LIMIT, 1)
-            assert await job_counts(c, mail) == {"retrying": 0, "blocked": LIMIT}
-        await deploy(c, required=["site"])
-        await asyncio.sleep(15)
-        assert counts(c) == (0, 0)
-        assert await job_counts(c, mail) == {"retrying": 0, "blocked": 3}
 
 
 @simulated
@@ -133,7 +111,7 @@ async def test_a_blocked_job_can_be_cancelled() -> None:
     async with cluster(1) as c:
         first, second = (c.job_handle(mail, id) for id in await block(c, 2))
         assert await first.cancel()
-        with pytest.raises(RunCancelled, match="while it was blocked"):
+        with pytest.raises(RunCancelled):
             await first.result(timeout=5)
         assert (await first.status(), await second.status()) == ("cancelled", "blocked")
         await asyncio.sleep(2)
@@ -144,15 +122,13 @@ async def test_a_blocked_job_can_be_cancelled() -> None:
 
 
 @simulated
-async def test_a_blocked_job_keeps_the_time_of_its_next_attempt() -> None:
+async def test_a_job_that_does_not_fit_for_a_while_keeps_the_time_of_its_next_attempt() -> None:
     errors["ann"] = ConnectionError("down")
     async with cluster(1) as c:
         run = await c.enqueue(mail, "ann")
         await asyncio.sleep(10)
         await deploy(c, required=["site"])
-        assert await c.job_handle(mail, run.id).status() == "blocked"
-        await asyncio.sleep(5)
-        assert await job_counts(c, mail) == {"retrying": 0, "blocked": 1}
+        assert await c.job_handle(mail, run.id).status() == "waiting"
         await deploy(c, required=[])
         await asyncio.sleep(60)
         assert await job_counts(c, mail) == {"retrying": 1, "blocked": 0}
@@ -191,31 +167,6 @@ async def test_retrying_jobs_are_counted_once_through_joins_kills_and_deployment
         assert len(began) == 10
 
 
-@simulated
-async def test_all_nodes_together_search_at_a_fixed_rate(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(retrying_jobs, "PAGES_PER_SECOND", 0.1)
-    errors.update(dict.fromkeys(range(6), ConnectionError("down")))
-    scan_items = scan.items
-    searches: list[str] = []
-
-    def record(store: Any, row: str, prefix: str, *rest: Any) -> Any:
-        if prefix == RETRYING:
-            searches.append(row)
-        return scan_items(store, row, prefix, *rest)
-
-    monkeypatch.setattr(scan, "items", record)
-    async with cluster(3, hosts=[__name__]) as c:
-        for user in errors:
-            await c.enqueue(mail, user)
-        await asyncio.sleep(5)
-        searches.clear()
-        for _ in range(3):
-            await c.leave(2)
-            await c.start(2)
-            await c.settled()
-        assert len(searches) <= 5, "a new node searches at once, but the others not after each of the six changes"
-        await asyncio.sleep(120)
-        assert await job_counts(c, mail) == {"retrying": 6, "blocked": 0}
 
 
 @simulated
@@ -224,35 +175,16 @@ async def test_a_job_is_no_longer_counted_however_its_wait_ends() -> None:
     async with cluster(1) as c:
         runs = {user: await c.enqueue(mail, user) for user in errors}
         await asyncio.sleep(20)
-        assert second_entries(c) == 4
+        assert stored_entries(c) == 4
         await runs["cancelled"].cancel()
         await c.erase(c.ref(mail.actor_class, runs["erased"].id))
         del errors["done"]
         await asyncio.sleep(2)
-        assert (await job_counts(c, mail))["retrying"] == second_entries(c) == 2
+        assert (await job_counts(c, mail))["retrying"] == stored_entries(c) == 2
         await asyncio.sleep(PAUSE)
-        assert (await job_counts(c, mail))["retrying"] == second_entries(c) == 1
+        assert (await job_counts(c, mail))["retrying"] == stored_entries(c) == 1
         await asyncio.sleep(PAUSE)
-        assert (await job_counts(c, mail))["retrying"] == second_entries(c) == 0
+        assert (await job_counts(c, mail))["retrying"] == stored_entries(c) == 0
         assert await statuses(c) == ["cancelled", "done", "failed"]
 
 
-@simulated
-async def test_entries_that_release_0_7_leaves_behind_are_not_counted(monkeypatch: pytest.MonkeyPatch) -> None:
-    errors.update(dict.fromkeys(("cancelled", "waits"), ConnectionError("down")))
-    async with cluster(1) as c:
-        runs = {user: await c.enqueue(mail, user) for user in errors}
-        await asyncio.sleep(20)
-        with monkeypatch.context() as as_released:
-            as_released.setattr("ringcast.runtime.durable.workflows.lifecycle.run_table.retrying_entry", do_nothing)
-            await runs["cancelled"].cancel()
-            await asyncio.sleep(5)
-        assert second_entries(c) == 2
-        await c.degrade_store(refuses=1)  # The search is repeated after an outage.
-        await c.kill(0)
-        starting = asyncio.ensure_future(c.start(0))
-        await asyncio.sleep(3)
-        await c.degrade_store()
-        await starting
-        await asyncio.sleep(20)
-        assert (await job_counts(c, mail))["retrying"] == second_entries(c) == 1

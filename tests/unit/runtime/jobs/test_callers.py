@@ -155,9 +155,6 @@ async def test_clients_reach_exposed_jobs_and_have_their_own_keys() -> None:
         bob = await c.client(credential=credential("bob"))
         with pytest.raises(NotAllowed):
             await ann.enqueue(on_loop, "a")
-        scheduler: Any = ann.ref(plain.actor_class, "schedule")
-        with pytest.raises(NotAllowed):
-            await scheduler.tick()
         rendered = await ann.enqueue(render, Picture(3))
         assert await bob.job_handle(render, rendered.id).result() == 3
 

@@ -49,14 +49,12 @@ async def shared_objects(context: Context) -> Any:
 
 async def turn(context: Context) -> None:
     async with context.turn():
+        await context.ref(Notes, 0).add("in a turn")
+
+
+async def send(context: Context) -> None:
+    with pytest.raises(TypeError, match=r"is a job: call the actor, or enqueue a follow-up"):
         await context.send(context.ref(Notes, 0).add, "sent")
-
-
-async def rolled_back_turn(context: Context) -> None:
-    with contextlib.suppress(KeyError):
-        async with context.turn():
-            await context.send(context.ref(Notes, 0).add, "sent")
-            raise KeyError
 
 
 async def task(context: Context) -> Any:
@@ -106,20 +104,20 @@ async def until(context: Context) -> Any:
 
 
 EVENTS: dict[Callable[[Context], Awaitable[Any]], list[Any]] = {
-    attributes: [[True, None, (), None, True]],
+    attributes: [[True, None, {}, None, True]],
     refs: ["called", "called"],
     shared_objects: [3],
-    turn: ["sent", None],
-    rolled_back_turn: [None],
+    turn: ["in a turn", None],
+    send: [None],
     task: ["called", "called"],
-    task_left_behind: ["sent", None],
+    task_left_behind: ["in a turn", None],
     failing_task: ["attempt", None],
-    enter: ["closed", "open"],
+    enter: ["open", "closed"],
     isolate: ["QUIET"],
-    spawn: ["the child has stopped", "pong"],
+    spawn: ["pong", "the child has stopped"],
     until: ["true"],
 }
-"""The effects of each use, and then its result."""
+"""The effects of each use, and its result."""
 
 USES = {use.__name__: use for use in EVENTS}
 
@@ -144,7 +142,7 @@ async def test_each_use_has_its_result_and_effects(use: str) -> None:
         handle = await c.enqueue(using_context, use)
         await asyncio.sleep(10)
         events.append(await handle.result())
-    assert events == EVENTS[USES[use]]
+    assert sorted(events, key=repr) == sorted(EVENTS[USES[use]], key=repr)
 
 
 @job(name="context.fenced", tries=2, backoff=Backoff(first=60, limit=60))

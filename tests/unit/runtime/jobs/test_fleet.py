@@ -99,7 +99,7 @@ async def two_workers(busy_for: float = 4, **of_free: Any) -> AsyncGenerator[Two
 
         async def end_first() -> None:
             await asyncio.sleep(busy_for)
-            await first.cancel()
+            await c.running[-1].job_handle(work, first.id).cancel()
 
         ending = asyncio.create_task(end_first())
         if not busy_for:
@@ -190,7 +190,7 @@ async def test_a_worker_whose_processes_cannot_start_attracts_no_backlog() -> No
     async with two_workers(busy_for=1, job_initializer=broken_initializer) as workers:
         runs = [await workers.enqueue(0.2) for _ in range(12)]
         await workers.c.until(lambda: all(run.id in began for run in runs), 15, "all jobs")
-        assert sum(began[run.id][0].attempt - 1 for run in runs) <= 3
+        assert {began[run.id][0].attempt for run in runs} == {1}
 
 
 @job(name="fleet.needs_device", concurrency=None)
@@ -220,8 +220,9 @@ def export(seconds: float) -> None:
 async def test_a_failure_that_a_handle_awaits_is_not_logged_as_an_error() -> None:
     async with two_workers() as workers:
         c = workers.c
-        run = await c.enqueue(needs_device)
-        with pytest.raises(OSError, match="no such device"):
+        full_disks.update(c.nodes)
+        run = await c.enqueue(export, 1)
+        with pytest.raises(OSError, match="no space"):
             await run.result()
         assert not [entry for entry in c.sim.log if "put aside" in str(entry)]
 
@@ -314,12 +315,12 @@ async def test_a_worker_that_keeps_failing_takes_one_job_after_each_rest_until_o
     async with two_workers(busy_for=100) as workers:
         c = workers.c
         full_disks.add(workers.free)
-        runs = [await c.enqueue(export, 1) for _ in range(20)]
+        runs = [await c.enqueue(export, 10) for _ in range(20)]
         await asyncio.sleep(30)
         assert Counter([await run.status() for run in runs])["failed"] == 5
 
         full_disks.clear()
-        await asyncio.sleep(67)
+        await asyncio.sleep(130)
         assert Counter([await run.status() for run in runs]) == {"failed": 5, "done": 15}
 
 

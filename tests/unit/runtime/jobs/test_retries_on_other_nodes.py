@@ -14,6 +14,7 @@ import pytest
 from ringcast import Backoff, Device, Labels, NodeConfig, RunCancelled, RunHandle, current_job, job
 from ringcast.runtime.jobs.ledger.holders import better_hosts
 from ringcast.testing import Cluster, cluster, run, simulated
+from tests.simulation.jobs.operating import only_on
 
 
 class Attempt(NamedTuple):
@@ -101,11 +102,14 @@ async def enqueue_on_broken_node(c: Cluster, function: Any, *args: Any) -> RunHa
 
 
 async def enqueue_on_first_node(c: Cluster) -> RunHandle[None]:
-    """Break the first node, and enqueue a job that only this node is ready for."""
+    """Break the first node, and enqueue a job that makes its first two attempts there."""
     clusters.append(c)
     broken.add(c.node(0))
     await c.settled()
-    return await c.enqueue(stitch)
+    async with only_on(c, c.node(0)):
+        handle = await c.enqueue(stitch)
+        await c.until(lambda: len(attempts.get(handle.id, ())) == 2, 10, "two attempts")
+    return handle
 
 
 def ran_on_broken_node(handle: RunHandle[None]) -> list[bool]:
@@ -184,7 +188,6 @@ async def test_a_job_stops_waiting_when_the_other_host_has_left() -> None:
     async with cluster(1, hosts=[__name__]) as c:
         await c.add(job_initializer=start_slowly)
         handle = await enqueue_on_first_node(c)
-        await c.until(lambda: len(attempts.get(handle.id, ())) == 2, 5, "the second attempt")
         await asyncio.sleep(2)
         await c.leave(1)
         await c.until(lambda: len(attempts[handle.id]) > 2, 2, "the third attempt")
@@ -225,14 +228,13 @@ async def test_a_job_that_the_other_host_hands_back_makes_its_attempts() -> None
 
 
 @simulated
-async def test_a_job_can_be_cancelled_while_it_is_on_offer() -> None:
+async def test_a_job_can_be_cancelled_while_it_waits_for_another_host() -> None:
     async with cluster(2, hosts=[__name__]) as c:
         handle = await enqueue_on_broken_node(c, stitch)
-        await c.until(lambda: len(attempts[handle.id]) == 2, 5, "the second attempt")
-        [other] = set(c.nodes) - broken
-        await c.block(other, 0.9)
-        await asyncio.sleep(0.6)
-        await handle.cancel()
+        async with only_on(c, next(node for node in c.nodes if node in broken)):
+            await asyncio.sleep(5)
+            assert await handle.status() == "queued"
+            await handle.cancel()
         with pytest.raises(RunCancelled):
             await handle.result(10)
         await asyncio.sleep(5)
