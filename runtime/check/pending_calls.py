@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from ..durable.outbox.message import OutboxMessage
     from ..durable.rows.reminder_table import Reminder
 
-_KEEP_PARAMETERS = "Keep the handler's parameters and their classes, and give new parameters defaults."
+KEEP_PARAMETERS = "Keep the handler's parameters and their classes, and give new parameters defaults."
 
 
 def check_reminder(reminder: Reminder, actor_class: HostedClass, codec: Codec) -> list[CheckProblem]:
@@ -45,7 +45,7 @@ def check_reminder(reminder: Reminder, actor_class: HostedClass, codec: Codec) -
         return _check_arguments("a reminder of", handler, args, {}, reminder.stamp)
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of a reminder do not fit its handler {handler.name}: {error}"
-        return [CheckProblem(ProblemKind.REMINDER, cause, _KEEP_PARAMETERS)]
+        return [CheckProblem(ProblemKind.REMINDER, cause, KEEP_PARAMETERS)]
 
 
 def check_message(
@@ -57,7 +57,7 @@ def check_message(
             checked_call(actor_class, message.method.removeprefix(FROM_SQL), message.packed, read_json)
         except RejectedError as error:
             return [
-                CheckProblem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", _KEEP_PARAMETERS)
+                CheckProblem(ProblemKind.MESSAGE, f"a message from SQL would be rejected: {error}", KEEP_PARAMETERS)
             ]
         return []
     handler = actor_class.message(message.method)
@@ -72,7 +72,7 @@ def check_message(
         return problems + (check_on_failure(actor_class, args, kwargs) if handler.options.resumable else [])
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of an undelivered message do not fit its handler {handler.name}: {error}"
-        return [CheckProblem(ProblemKind.MESSAGE, cause, _KEEP_PARAMETERS)]
+        return [CheckProblem(ProblemKind.MESSAGE, cause, KEEP_PARAMETERS)]
 
 
 def check_on_failure(actor_class: HostedClass, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[CheckProblem]:

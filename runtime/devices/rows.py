@@ -30,5 +30,4 @@ class DeviceWaitRow(TypedDict):
     advice: NotRequired[str]
     """What to do, if a further device would not help."""
     queue: NotRequired[str]
-    jobs: NotRequired[int]
-    """For a job's function: the name of its queue, and how many of the jobs that have its slots wait on this node."""
+    """For a job's function, the name of its queue."""

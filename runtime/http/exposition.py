@@ -65,7 +65,7 @@ METRICS = {
     "enqueued_oldest_seconds": "For how long the oldest of those has waited.",
     "run_queue_running": "Runs that hold a slot of a handler with concurrency=, for the queues that this node owns.",
     "run_queue_blocked": "Blocked jobs, and runs that hold a slot but are blocked or cannot be started.",
-    "run_queue_retrying": "Jobs that wait for another attempt after a failed one, among the actors of this node.",
+    "run_queue_retrying": "Jobs that wait for another attempt after a failed one, for the queues that this node owns.",
     "run_queue_ended_total": "Jobs and runs of the queue that have ended on this node, by status.",
     "run_queue_duration_seconds": "Duration of the last attempt of those jobs, or of all steps of a workflow.",
     "run_queue_paused": "1 if an operator has paused the queue, and otherwise 0.",

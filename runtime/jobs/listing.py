@@ -15,7 +15,7 @@ from uuid import UUID
 from ringcast.errors import StoreError
 
 from ...actors.job_target import JOB_HANDLER, KEYED_PREFIX
-from ..durable.workflows.handles.listing import PAGE, SEARCHED, STATUSES, FoundRun, run_cursor
+from ..durable.workflows.handles.listing import PAGE, SEARCHED, STATUSES, FoundRun, gather_outside_turn, run_cursor
 from ..durable.workflows.history.keys import id_of
 from ..durable.workflows.history.selector import RunSelector
 from .found_job import FoundJob
@@ -51,6 +51,7 @@ class _Entry(NamedTuple):
 
     age: int
     id: str
+    function: str = ""
 
     @property
     def place(self) -> str:
@@ -65,7 +66,10 @@ def place_of(job: JobRecord) -> str:
 
 def ids_of(job: JobRecord) -> tuple[str, str]:
     """Return the `FoundRun.id` and the `FoundRun.unique_id` of a job."""
-    unique_id = job.unique_id or job.id.removeprefix(KEYED_PREFIX)
+    # An id that comes from a key is used again once its job has expired.
+    unique_id = (
+        job.unique_id if job.unique_id and job.id.startswith(KEYED_PREFIX) else job.id.removeprefix(KEYED_PREFIX)
+    )
     return id_of(unique_id, job.key), unique_id
 
 
@@ -121,8 +125,8 @@ class JobListing:
     # ---- listing ----
 
     async def runs(self, status: str | None, place: str, limit: int | None) -> AsyncIterator[FoundRun]:
-        """Yield what `after` does, as the results of `Node.runs`."""
-        async for job in self.after(status, place, limit):
+        """Yield the results of `Node.runs`; see `newest_jobs`."""
+        async for _, job in newest_jobs([self], status, place, limit):
             record = job.record
             error = record.error if record.status == FAILED else None
             cursor = run_cursor(self.function, place_of(record))
@@ -130,26 +134,12 @@ class JobListing:
                 record.id, JOB_HANDLER, *ids_of(record), job.status, record.began, record.ended, error, cursor
             )
 
-    async def after(self, status: str | None, place: str, limit: int | None) -> AsyncIterator[FoundJob]:
-        """Yield at most `limit` jobs of a `status`, or of any, that follow a `place`. "" is before all jobs."""
-        statuses = STATUSES if status is None else [status]
-        left = math.inf if limit is None else limit
-        try:
-            head = await self.head()
-            entries = self._entries(head, RunSelector(statuses), place)
-            while left and (page := await _take(entries, int(min(left, PAGE)))):
-                for job in await self._read_entries(head, page):
-                    if job.status in statuses:
-                        left -= 1
-                        yield job
-        except StoreError as error:
-            error.is_transient = True  # A listing changes nothing, so it can always be tried again.
-            raise
-
-    async def newest_in(self, head: LedgerHead, name: JobList, limit: int) -> list[JobRecord]:
-        """Return the latest jobs of one list."""
-        jobs = await self._read_entries(head, await _take(self._entries_in(name, _OLDEST), limit))
-        return [job.record for job in jobs]
+    async def pages_in(self, head: LedgerHead, name: JobList, size: int) -> AsyncIterator[list[FoundJob]]:
+        """Yield the jobs of one list, the newest first. The pages begin at `size`, and grow."""
+        entries = self._entries_in(name, _OLDEST)
+        while _may_have_jobs(head, name) and (page := await _take(entries, size)):
+            yield await self._read_entries(head, page)
+            size = min(8 * size, PAGE)
 
     async def select(
         self, selector: RunSelector, place: str, *, is_loose: bool = False, placed_since: float = 0.0
@@ -204,31 +194,21 @@ class JobListing:
         jobs = ((entry.age, records.get(entry.id)) for entry in entries)
         return [_found(job, running) for age, job in jobs if job is not None and job.stamp == _OLDEST - age]
 
-    async def _entries(self, head: LedgerHead, selector: RunSelector, place: str) -> AsyncIterator[_Entry]:
-        """Yield the entries after a place that may have one of a selector's statuses, each once."""
+    def _entries(self, head: LedgerHead, selector: RunSelector, place: str) -> AsyncIterator[_Entry]:
+        """Return the entries after a place that may have one of a selector's statuses, each once."""
         statuses = selector.statuses or (["failed"] if selector.is_dead_lettered else STATUSES)
         names = {name for status in statuses for name in _LISTS.get(status, ()) if _may_have_jobs(head, name)}
         if selector.is_dead_lettered:
             names &= {JobList.FAILED}
         latest_stamp = _OLDEST - int(place[:14] or "0", 16)
         sources = [self._entries_in(name, latest_stamp) for name in sorted(names)]
-        sources.append(self._entries_of_head(head, statuses))
-
-        fronts = [(entry, number) for number, one in enumerate(sources) if (entry := await anext(one, None))]
-        heapq.heapify(fronts)
-        while fronts:
-            entry, number = heapq.heappop(fronts)
-            if entry.place > place:
-                place = entry.place
-                yield entry
-            if (following := await anext(sources[number], None)) is not None:
-                heapq.heappush(fronts, (following, number))
+        return _merged([*sources, self._entries_of_head(head, statuses)], place)
 
     async def _entries_of_head(self, head: LedgerHead, statuses: Sequence[str]) -> AsyncIterator[_Entry]:
         """Yield the jobs that have left their lines, and are held or aside."""
         running = self.running(head)
         ids = [id for id in (*head.grants(), *head.aside) if ("running" if id in running else QUEUED) in statuses]
-        for entry in sorted(_Entry(_OLDEST - job.stamp, job.id) for job in await self._records(ids)):
+        for entry in sorted(_Entry(_OLDEST - job.stamp, job.id, self.function) for job in await self._records(ids)):
             yield entry
 
     async def _entries_in(self, name: JobList, latest_stamp: int) -> AsyncIterator[_Entry]:
@@ -240,7 +220,8 @@ class JobListing:
         while True:
             items = await self.items.stored_range(name, after, size)
             for key, value in items:
-                pending += (_Entry(_OLDEST - stamp, id) for stamp, id in enumerate(decode(value), first_stamp_in(key)))
+                stamped = enumerate(decode(value), first_stamp_in(key))
+                pending += (_Entry(_OLDEST - stamp, id, self.function) for stamp, id in stamped)
                 after = key
             is_last = len(items) < size
             certain_age = math.inf if is_last else _OLDEST - first_stamp_in(after) - overlap
@@ -250,6 +231,44 @@ class JobListing:
             if is_last:
                 return
             size = min(4 * size, PAGE)
+
+
+async def newest_jobs(
+    listings: Sequence[JobListing], status: str | None, place: str, limit: int | None
+) -> AsyncIterator[tuple[str, FoundJob]]:
+    """Yield at most `limit` jobs of a `status`, or of any, that follow a `place`. "" is before all jobs.
+
+    Each comes with the name of its function. Only the records of these jobs are read.
+    """
+    statuses = STATUSES if status is None else [status]
+    left = math.inf if limit is None else limit
+    try:
+        heads = dict(zip(listings, await gather_outside_turn(one.head() for one in listings), strict=True))
+        entries = _merged([one._entries(head, RunSelector(statuses), place) for one, head in heads.items()], place)
+        while left and (page := await _take(entries, int(min(left, PAGE)))):
+            jobs: list[tuple[str, FoundJob]] = []
+            for one, head in heads.items():
+                own = await one._read_entries(head, [entry for entry in page if entry.function == one.function])
+                jobs += ((one.function, job) for job in own if job.status in statuses)
+            left -= len(jobs)
+            for found in sorted(jobs, key=lambda found: place_of(found[1].record)):
+                yield found
+    except StoreError as error:
+        error.is_transient = True  # A listing changes nothing, so it can always be tried again.
+        raise
+
+
+async def _merged(sources: Sequence[AsyncIterator[_Entry]], place: str) -> AsyncIterator[_Entry]:
+    """Yield the entries of sorted sources that follow a place, each once."""
+    fronts = [(entry.place, number, entry) for number, one in enumerate(sources) if (entry := await anext(one, None))]
+    heapq.heapify(fronts)
+    while fronts:
+        _, number, entry = heapq.heappop(fronts)
+        if entry.place > place:
+            place = entry.place
+            yield entry
+        if (following := await anext(sources[number], None)) is not None:
+            heapq.heappush(fronts, (following.place, number, following))
 
 
 def _may_have_jobs(head: LedgerHead, name: JobList) -> bool:

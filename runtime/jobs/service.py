@@ -26,6 +26,7 @@ from .ledger.exchanges import JobOffer
 from .ledger.keys import HEAD, ledger_row
 from .ledger.owner import WATCH_SECONDS, JobLedger
 from .ledger.records import CANCELLED, FAILED, JobRecord
+from .oversight import JobOversight
 from .runner import JobRunner
 
 if TYPE_CHECKING:
@@ -78,7 +79,10 @@ class JobService(Service):
         self._search_woken = Signal()
         self._is_searching = False
         self._retry_pauses = self._new_pauses()
+        self.oversight = JobOversight(self)
 
+        durable.unsent.jobs = self.oversight
+        durable.retention.erase_job = self.oversight.erase
         host.job_address = partial(JobAddressCell, self)
         host.workers.job_line.on_pause_changed = self._wake_runners
         host.wall_clock.listen(self._on_clock_jump)

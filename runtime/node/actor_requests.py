@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from collections.abc import Callable, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
+from ringcast.errors import StoreError
 from ringcast.security.audit import audited
 
+from ...actors.ref import display
 from ...discovery.partitions.ring import Key
 from ..durable.rows.row_names import tuple_key
+from ..jobs.job_actor import JobActor
 from ..reports.reports import Reports
 
 if TYPE_CHECKING:
     from ringcast.security.identity import Identity
 
+    from ..jobs.operator_requests import JobRequests
     from .long_requests import OnProgress
     from .restart import Restarts
 
@@ -101,6 +106,9 @@ class ActorRequests:
                 return await self._cancel_or_retry(request, recorded)
             case "approve" | "deny":
                 return await self._decide(request, recorded)
+            case "state" | "delete state" | "erase state" if jobs := self._reports.job_desk(request["class"]):
+                with recorded(actor=display(jobs.name, key_in(request))):
+                    return await self._answer_about_job(jobs, what, key_in(request))
             case "erase state":
                 return await self._erase(request, recorded)
             case _:
@@ -157,6 +165,21 @@ class ActorRequests:
         with recorded(actor=request["row"], ids=request["unique_id"], step=request["name"]):
             runs = self._reports.run_desk(request["class"])
             return await runs.decide(request, is_approved=request["what"] == "approve")
+
+    async def _answer_about_job(self, jobs: JobRequests, what: str, key: Key) -> dict[str, Any]:
+        """Answer ``ringcast state`` as for an actor that has no state, and the job as its run."""
+        job = await jobs.open_job(key)
+        if what == "state":
+            if job is None:
+                return {"stored": False}
+            content = {"state": None, "reminders": [], "runs": {"count": 1, "first": [jobs.described(job)]}}
+            return {"stored": True, "schema": JobActor.schema, "bytes": 0, "content": json.dumps(content)}
+        if what == "delete state" and job is not None and job.status != "failed":
+            raise StoreError(f"the job is {job.status}; end it with `ringcast runs cancel {job.record.id}`")
+        was_stored, obstacle = await self._durable.retention.answer_erase(jobs.actor_class.name, key, None)
+        if obstacle:
+            raise StoreError(obstacle)
+        return {"deleted" if what == "delete state" else "erased": was_stored}
 
     async def _erase(self, request: dict[str, Any], recorded: Audit) -> dict[str, Any]:
         key = key_in(request)

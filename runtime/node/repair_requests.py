@@ -37,7 +37,10 @@ async def repair(reports: Reports, request: dict[str, Any], address: str, who: I
     class_name = str(request["class"])
     handler = str(request["handler"])
     with audited(what, REPAIRS[what], **origin, job_queue=f"{class_name}.{handler}"):
-        summary = await reports.durable.pause_run_queue(class_name, handler, is_paused=what == "pause queue")
+        is_paused = what == "pause queue"
+        if (jobs := reports.job_desk(class_name)) is not None:
+            return await jobs.set_paused(is_paused=is_paused)
+        summary = await reports.durable.pause_run_queue(class_name, handler, is_paused=is_paused)
     return {"paused": summary.is_paused, "running": summary.running, "queued": summary.queued}
 
 
@@ -45,10 +48,14 @@ async def _change_runs(reports: Reports, request: dict[str, Any], origin: dict[s
     what = request["what"]
     runs = request["runs"]
     event = _EVENTS_OF_RUN[request["action"]]
-    actor_class = reports.actor_class(request["class"])
+    jobs = reports.job_desk(request["class"])
+    name = reports.actor_class(request["class"]).name if jobs is None else jobs.name
     options = {"step": request.get("from"), "force": request.get("force") or None}
-    with audited(what, REPAIRS[what], **origin, actor_class=actor_class.name, change=request["action"]) as results:
-        outcomes = await reports.durable.bulk_change(actor_class, request).apply(runs)
+    with audited(what, REPAIRS[what], **origin, actor_class=name, change=request["action"]) as results:
+        if jobs is None:
+            outcomes = await reports.durable.bulk_change(reports.actor_class(name), request).apply(runs)
+        else:
+            outcomes = await jobs.change_selected(request)
         changed = [run for run, outcome in zip(runs, outcomes, strict=True) if outcome.kind == "changed"]
         for run in changed:
             audit(event, **origin, actor=run["row"], ids=run["unique_id"], **options)

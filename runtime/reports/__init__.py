@@ -11,7 +11,8 @@ On each node:
 * `reports` takes the requests, and `reporter` assembles a report. `shared_result` lets concurrent callers share one.
 * `census` counts the activations and `listing` lists them, as `rows`. `walk` keeps that from blocking the event loop.
 * `detail` describes one actor, `awaits` what it waits for, and `runs` its workflow runs.
-* `job_rows` describes the jobs that have ended or were refused, and the schedules.
+* `ledger_rows` counts the stored jobs. `job_rows` describes those that have ended or were refused, and the schedules.
+* `class_batches` lists the runs and the jobs of several classes.
 * `meter` measures durations, with `activation.turns.timed` and `sampling`. `waits` applies them to a mailbox.
 * `stalls` answers while the event loop is blocked.
 

@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from ..durable.workflows.history.selector import AT_START
-from .shapes import FailedJobsRow, FailureRow, NodeReport, WaitingJobsRow
+from .shapes import FailedJobsRow, FailureRow, NodeReport
 from .wording import clipped
 
 if TYPE_CHECKING:
@@ -46,20 +46,6 @@ def failures_of_node(failures: Iterable[RunFailure]) -> tuple[list[FailureRow], 
         if cause.queue is not None:
             by_queue[cause.queue] += len(alike)
     return rows, [{"name": name, "limit": limit, "failed": count} for (name, limit), count in by_queue.items()]
-
-
-def waiting_jobs_of_node(
-    attempts: Iterable[RunFailure], queues_of_blocked: Iterable[tuple[str, int]]
-) -> tuple[list[FailureRow], list[WaitingJobsRow]]:
-    """Return a node's retrying jobs by cause, and by queue together with its blocked jobs."""
-    by_cause, by_queue = failures_of_node(attempts)
-    retrying = Counter({(row["name"], row["limit"]): row["failed"] for row in by_queue})
-    blocked = Counter(queues_of_blocked)
-    rows: list[WaitingJobsRow] = [
-        {"name": name, "limit": limit, "retrying": retrying[name, limit], "blocked": blocked[name, limit]}
-        for name, limit in sorted(retrying | blocked)
-    ]
-    return by_cause, rows
 
 
 def failures_in(reports: Iterable[NodeReport]) -> list[FailureGroup]:

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from ...actors.job_target import KEYED_PREFIX, has_slot_per_process
 from ...actors.messages import concurrency_of
+from ...discovery.features import JOB_PROCESSES
 from ..activation.placement.class_names import stored_name
-from ..durable.workflows.handles.task_names import stored_task_field
-from ..durable.workflows.run_queue.slot_counts import processes_for, slots_of
 from ..jobs.definition import defined_jobs
 from ..workers.jobs.job_line import device_of
 from .shapes import (
     EndedJobsRow,
-    FailedJobsRow,
     IdleProcesses,
-    LostNodeJobRow,
     RefusedJobsRow,
     ScheduleRow,
-    WaitingJobsRow,
 )
 from .wording import clipped, duration
 
 if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass, HostedClasses
     from ..durable.rows.reminder_table import Reminder
-    from ..durable.workflows.lifecycle.lost_nodes import LostNodeJob
     from ..durable.workflows.run_queue.ended_jobs import RecentJobs
 
 _JOB_HANDLER = "run"
@@ -40,14 +35,14 @@ def job_queues_of(class_names: Iterable[str]) -> list[str]:
     return sorted(f"{name}.{_JOB_HANDLER}" for name in class_names if name in defined_jobs)
 
 
-def ended_rows(queues: Iterable[RecentJobs], classes: Mapping[str, HostedClass]) -> Iterator[EndedJobsRow]:
+def ended_rows(queues: Iterable[RecentJobs], classes: HostedClasses) -> Iterator[EndedJobsRow]:
     """Describe the queues in which jobs have ended recently."""
     for recent in queues:
         class_name, _, handler = recent.queue.rpartition(".")
-        concurrency = concurrency_of(classes[class_name].message(handler)) if class_name in classes else None
+        actor_class = classes.by_name.get(class_name)
         row: EndedJobsRow = {
             "name": recent.queue,
-            "limit": None if concurrency is None else concurrency.limit,
+            "limit": None if actor_class is None else slots_of(classes, actor_class, handler),
             "ended": recent.ended,
             "median_seconds": None if recent.median_seconds is None else round(recent.median_seconds, 3),
         }
@@ -65,13 +60,23 @@ def _plain_functions(classes: HostedClasses) -> dict[str, HostedClass]:
     }
 
 
-def set_current_limits(rows: Iterable[EndedJobsRow | FailedJobsRow | WaitingJobsRow], classes: HostedClasses) -> None:
-    """Give the rows of functions with ``concurrency=None`` the number of slots that these have in the present view."""
-    functions = _plain_functions(classes)
-    for row in rows:
-        actor_class = functions.get(row["name"])
-        if actor_class is not None and has_slot_per_process(actor_class.actor.cls):
-            row["limit"] = processes_for(classes, actor_class)
+def slots_of(classes: HostedClasses, actor_class: HostedClass, handler: str = _JOB_HANDLER) -> int | None:
+    """Return a handler's limit, if this node knows it. With ``concurrency=None``, that is what the hosts can run."""
+    if not actor_class.is_here:
+        return None
+    if has_slot_per_process(actor_class.actor.cls):
+        return _processes_for(classes, actor_class)
+    concurrency = concurrency_of(actor_class.message(handler))
+    return None if concurrency is None else concurrency.limit
+
+
+def _processes_for(classes: HostedClasses, actor_class: HostedClass) -> int:
+    """Return the sum of ``job_workers`` over the hosts of a plain function, or how many jobs fit on their devices."""
+    workers = [classes.members[node] for node in classes.hosts(actor_class) if node in classes.members]
+    if (need := device_of(actor_class)) is not None:
+        return sum(need.holders_in(member.placement_labels) for member in workers)
+    announced = (member.features.get(JOB_PROCESSES, "") for member in workers)
+    return sum(int(count) for count in announced if count.isdecimal())
 
 
 def idle_processes(count: int, node_id: str, classes: HostedClasses) -> IdleProcesses:
@@ -79,24 +84,10 @@ def idle_processes(count: int, node_id: str, classes: HostedClasses) -> IdleProc
     queues: list[str] = []
     for name, actor_class in _plain_functions(classes).items():
         if count and node_id in classes.hosts(actor_class) and device_of(actor_class) is None:
-            slots = slots_of(classes, actor_class, _JOB_HANDLER)
-            if slots is not None and slots < processes_for(classes, actor_class):
+            slots = slots_of(classes, actor_class)
+            if slots is not None and slots < _processes_for(classes, actor_class):
                 queues.append(name)
     return {"count": count, "queues": queues}
-
-
-def lost_node_row(job: LostNodeJob) -> LostNodeJobRow:
-    """Describe a job that may be killing its nodes."""
-    run, cell = job
-    actor = cell.actor_class.actor
-    row: LostNodeJobRow = {
-        "name": clipped(stored_name(actor)),
-        "id": clipped(str(cell.key)),
-        "lost_nodes": run.extras.lost_nodes,
-    }
-    if task := stored_task_field(actor.cls, run.call or run.job_call, cell.store.codec).get("task"):
-        row["task"] = clipped(task)
-    return row
 
 
 def schedule_row(job_name: str, reminder: Reminder) -> ScheduleRow:

@@ -22,15 +22,16 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from ringcast._timing.clock import monotonic
-from ringcast.errors import NodeStopped, Unreachable
+from ringcast.errors import NodeStopped, StoreError, Unreachable
 
 from ...actors.actor import imported_types
-from ...actors.job_target import has_schedule, is_job_class
+from ...actors.job_target import JOB_HANDLER, has_schedule, is_job_class
 from ...actors.placement import rules_of
 from ...discovery.features import CODE, EVEN_LOADS
 from ...discovery.host_name import host_of
 from ...discovery.partitions.serving_hosts import prefer_serving
 from ...discovery.partitions.weights import USUAL_WEIGHT, weight_of
+from ..activation.placement.class_names import stored_name
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
 from .errors import NoAnswerError, RefusedError
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from ..durable.access.node_store import NodeStore
     from ..durable.layer import DurableLayer
     from ..durable.workflows.operator_requests import OperatorRequests
+    from ..jobs.operator_requests import JobRequests
     from ..jobs.service import JobService
     from ..routing.node_calls import NodeCalls
     from ..shared.shared import Shared
@@ -179,16 +181,29 @@ class Reports:
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
         """Answer one of `REQUESTS`."""
         if what == "runs" and details.get("classes"):
-            return await self.durable.list_runs_of([self.actor_class(name) for name in details["classes"]], details)
+            from .class_batches import list_batch
+
+            return await list_batch(list(map(self.run_desk, details["classes"])), details)
         if what == "runs" and "class" not in details:
-            classes = [actor.name for actor in self.store.hosted if actor.run_operations]
-            queues = self.durable.run_queue_owners() if details.get("queues") else []
-            jobs = {actor.name: has_schedule(actor.cls) for actor in self.store.hosted if is_job_class(actor.cls)}
-            return {"classes": classes, "queues": queues, "jobs": jobs}
+            return await self._classes_with_runs(with_queues=bool(details.get("queues")))
         if what in ("runs", "run"):
             desk = self.run_desk(details["class"])
             return await (desk.listed(details) if what == "runs" else desk.shown(details))
         return await self._loaded().answer(what, details)
+
+    async def _classes_with_runs(self, *, with_queues: bool) -> dict[str, Any]:
+        """Return the classes whose runs this node lists, and whether each job among them has a schedule."""
+        with contextlib.suppress(StoreError):  # A listing would say so.
+            await self.jobs.oversight.refresh()
+        hosted = [actor for actor in self.store.hosted if actor.run_operations]
+        functions = {name: ledger.function.schedule is not None for name, ledger in self.jobs.ledgers.items()}
+        functions |= {actor.name: has_schedule(actor.cls) for actor in hosted if is_job_class(actor.cls)}
+        queues = self.durable.run_queue_owners() if with_queues else []
+        if with_queues:
+            owners = {name: self.jobs.owner_of(self.jobs.oversight.class_of(name)) for name in functions}
+            queues += [{"class": name, "handler": JOB_HANDLER, "node": node} for name, node in owners.items()]
+        jobs = dict.fromkeys(self.jobs.oversight.unowned, False) | functions
+        return {"classes": [*dict.fromkeys([*(actor.name for actor in hosted), *jobs])], "queues": queues, "jobs": jobs}
 
     @cached_property
     def observer(self) -> ClusterObserver:
@@ -283,9 +298,17 @@ class Reports:
             names |= {actor.name for actor in placed if is_named(actor.name, wanted)}
         return classes.named(full_name(wanted, names - {SYSTEM}))
 
-    def run_desk(self, wanted: str) -> OperatorRequests:
+    def job_desk(self, wanted: str) -> JobRequests | None:
+        """Return the access to the jobs of the function with this name, or None if it names another class."""
+        oversight = self.jobs.oversight
+        if wanted in self.jobs.ledgers or wanted in oversight.unowned:
+            return oversight.requests(wanted)
+        actor_class = self.actor_class(wanted)
+        return oversight.requests(stored_name(actor_class.actor)) if actor_class.is_job else None
+
+    def run_desk(self, wanted: str) -> OperatorRequests | JobRequests:
         """Return the access to the runs of the class with this name."""
-        return self.durable.run_requests(self.actor_class(wanted))
+        return self.job_desk(wanted) or self.durable.run_requests(self.actor_class(wanted))
 
     # ---- when actors started ---------------------------------------------------------------------
 

@@ -1,7 +1,7 @@
 """Combines what the nodes report about job queues and schedules, and puts the queues that matter first.
 
-A queue's owner knows its running and queued jobs. Failed, retrying and ended jobs are counted by the nodes of their
-actors, and refused ones by the nodes of their senders.
+A queue's owner knows its running and queued jobs. The failed and ended runs of a workflow are counted by the nodes of
+their actors, and refused jobs by the nodes of their senders.
 """
 
 from __future__ import annotations
@@ -48,8 +48,7 @@ def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
         for wait in report["device_waits"]:
             if "queue" in wait and wait["queue"] in queues:
                 queue = queues[wait["queue"]]
-                queue["running"] = max(queue["running"] - wait.get("jobs", 0), 0)
-                queue["waiting_for_device"] = queue.get("waiting_for_device", 0) + wait.get("jobs", 0)
+                queue["waiting_for_device"] = 0 if queue.get("paused") else queue["queued"]
     # These come last, because the node of a sender does not know the queue's limit.
     for report in latest_last:
         for refused in report["refused_jobs"]:
@@ -83,11 +82,7 @@ def by_urgency(queue: QueueActivity) -> tuple[int, int, int, int, int, str]:
 def _condition(queue: RunQueueRow, *, has_ended_jobs: bool) -> str:
     if _jobs_in_trouble(queue) or queue.get("paused"):
         return "in trouble"
-    return (
-        "working"
-        if queue["running"] or queue["queued"] or queue.get("waiting_for_device") or has_ended_jobs
-        else "idle"
-    )
+    return "working" if queue["running"] or queue["queued"] or has_ended_jobs else "idle"
 
 
 def _jobs_in_trouble(queue: RunQueueRow) -> int:

@@ -145,6 +145,8 @@ def _lines(path: list[ActorDetail], hosts: Mapping[str, str | None]) -> Iterator
         command = "ringcast runs list" if found.get("is_job") else "ringcast state show"
         yield ["runs", f"any open runs are waiting; `{command}` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):
+        if device := found.get("waits_for_device"):
+            yield ["waits for", device]
         yield from _runs(found)
         return
     yield ["doing", _doing(found)]

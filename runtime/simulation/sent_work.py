@@ -22,7 +22,6 @@ from ..durable.rows.row_items import AFTER_PARKED
 from ..durable.rows.row_names import actor_of_row
 from ..durable.workflows.history.records import STEP, as_text
 from ..jobs.ledger.keys import JobList
-from ..jobs.listing import JobListing
 
 if TYPE_CHECKING:
     from ..durable.workflows.lifecycle.run import WorkflowRun
@@ -143,13 +142,18 @@ async def _add_jobs(survey: WorkSurvey, service: JobService) -> None:
     if service.is_busy:
         survey.unfinished.append("a job is on its way to its queue or to a node")
     survey.unfinished += [f"{cell.name}.{JOB_HANDLER} is running" for cell in service.host.job_attempts]
-    for name, ledger in list(service.ledgers.items()):
-        listing = JobListing(service.host, service.store, name)
+    await service.oversight.refresh()
+    for name in service.oversight.heads():
+        listing = service.oversight.listing(name)
         head = await listing.head()
         survey.delivered += head.stamp
-        # A device may be held for ever, so those who wait for one count as waiting.
-        if head.waiting_times.periods and not head.is_paused and ledger.function.device is None:
-            survey.unfinished.append(f"{head.waiting_times.total} job(s) of {name} are queued")
+        ledger = service.ledgers.get(name)
+        if head.waiting_times.periods and not head.is_paused:
+            line = f"{head.waiting_times.total} job(s) of {name} are queued"
+            if ledger is None:
+                survey.failed.append(f"{line}, but no node hosts that function")
+            elif ledger.function.device is None:  # A device may be held for ever, so that counts as waiting.
+                survey.unfinished.append(line)
         for target, count in head.outgoing.items():
             survey.unfinished.append(f"{count} message(s) of {name} have not reached the {target}")
         for listed, lines, verb in (
@@ -157,8 +161,8 @@ async def _add_jobs(survey: WorkSurvey, service: JobService) -> None:
             (JobList.FAILED, survey.failed, ":"),
             (JobList.BLOCKED, survey.failed, ":"),
         ):
-            jobs = await listing.newest_in(head, listed, _PAGE) if listed in head.counts else []
-            lines += [f"{display(name, job.id)}.{JOB_HANDLER}{verb} {job.error}" for job in jobs]
+            for job in await anext(listing.pages_in(head, listed, _PAGE), ()):
+                lines.append(f"{display(name, job.record.id)}.{JOB_HANDLER}{verb} {job.record.error}")
 
 
 async def _due_inactive_actors(node: Node) -> list[str]:

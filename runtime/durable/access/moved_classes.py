@@ -30,6 +30,8 @@ from ....actors.job_target import SCHEDULE, has_default_name, is_job_class
 from ....actors.naming import MAIN_MODULES, main_module_name
 from ...activation.placement.class_names import by_value_class, stored_name
 from ...activation.placement.traits import traits_of
+from ...jobs.ledger.head import LedgerHead
+from ...jobs.ledger.keys import HEAD, LEDGER_CLASS, JobList, function_of_row, ledger_row
 from ...stores import Claim, IndexStore
 from ...stores.interfaces import RECEIPT
 from ..rows.row_format import is_only_head
@@ -40,7 +42,7 @@ from . import scan
 MARK = "ringcast:name"
 """The class name of the marks, whose key is the name that has passed."""
 
-_RECORDS_OF_NAMES = MARK, "ringcast:use"
+_RECORDS_OF_NAMES = MARK, "ringcast:use", LEDGER_CLASS
 """The rows that show by their key that a node has hosted a class. For the second, see `server_use`."""
 
 _ROWS_AT_ONCE = 16
@@ -77,13 +79,20 @@ class StoredNames:
         """Take note of a row."""
         name, key = actor_of_row(row) or (class_of_row(row), None)
         self.seen.add(key if name in _RECORDS_OF_NAMES and isinstance(key, str) else name)
-        if payload is None or name in self.with_data:
+        if payload is None or name in self.with_data or name == LEDGER_CLASS:
             return
         if is_only_head(payload):
             if due != ONLY_FAILED:  # A failed job has ended.
                 self.with_data[name] = True
         elif key != SCHEDULE:  # A job has no state, apart from its schedule, which the new name starts again.
             self.with_data[name] = False
+
+    def add_ledger(self, row: str, stored_head: bytes | None) -> None:
+        """Take note of the head of a ledger. Its failed jobs have ended, and its schedule starts again."""
+        head = LedgerHead.read(stored_head)
+        has_open_jobs = head.waiting_times.periods or head.grants() or head.counts.keys() - {JobList.FAILED}
+        if (function := function_of_row(row)) is not None and (has_open_jobs or head.outgoing):
+            self.with_data.setdefault(function, True)
 
     def with_data_of(self, names: Iterable[str]) -> StoredNames:
         """Return a copy in which only these names can have data."""
@@ -191,16 +200,18 @@ class NameCheck:
 async def _refusal_of_named(
     store: IndexStore, actor: ActorType, claims: Mapping[str, bool] | None
 ) -> tuple[str, str] | None:
-    """See `StoredNames.refusal`. If the default name has no rows, as is usual, this takes one request."""
+    """See `StoredNames.refusal`. If the default name has no rows, as is usual, this takes few requests."""
     before = _name_before_naming(actor)
     if before is None or (claims is not None and claims.get(before) is False):
         return None
     names = StoredNames()
+    if is_job_class(actor.cls):
+        await _read_ledgers(store, [ledger_row(before)], names)
     async for page in scan.heads(store, row_prefix(before)):
         await _read_until_data(store, [row for row, _, _, _, size in page if size], names)
         if names.with_data:
             break
-    else:
+    if not names.with_data:
         return None
 
     name = stored_name(actor)
@@ -219,6 +230,8 @@ async def _search(store: IndexStore, wanted: list[str], names: StoredNames) -> N
         candidates: list[str] = []
         for row, _, _, _, size in page:
             name = class_of_row(row)
+            if name == LEDGER_CLASS:
+                name = function_of_row(row) or name
             names.seen.add(name)
             if name not in is_candidate:
                 is_candidate[name] = any(may_be_former(name, one) for one in wanted)
@@ -226,7 +239,13 @@ async def _search(store: IndexStore, wanted: list[str], names: StoredNames) -> N
                 candidates.append(row)
         if names.seen.issuperset(wanted):
             return
-        await _read_until_data(store, candidates, names)
+        await _read_ledgers(store, list(filter(function_of_row, candidates)), names)
+        await _read_until_data(store, [row for row in candidates if class_of_row(row) != LEDGER_CLASS], names)
+
+
+async def _read_ledgers(store: IndexStore, rows: list[str], names: StoredNames) -> None:
+    for found in await store.read_rows(rows, HEAD) if rows else ():
+        names.add_ledger(found.id, found.item)
 
 
 async def _read_until_data(store: IndexStore, rows: list[str], names: StoredNames) -> None:

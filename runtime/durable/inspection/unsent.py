@@ -1,15 +1,18 @@
 """Shows operators a node's undelivered messages and failed runs, and retries or drops them.
 
-They come from four places: the outboxes of active actors, the lists of failed runs, transactional enqueue, and the rows
-of inactive senders (see `orphaned_messages`). An entry is *stuck* if it is dead-lettered or holds up its channel.
+They come from five places: the outboxes of active actors, the lists of failed runs, the ledgers of jobs, transactional
+enqueue, and the rows of inactive senders (see `orphaned_messages`). An entry is *stuck* if it is dead-lettered or holds
+up its channel.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from itertools import chain, islice
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from ringcast.errors import StoreError
 
 from .orphaned_messages import OrphanedMessages
 
@@ -36,8 +39,35 @@ class _Result(NamedTuple):
     error: str | None
 
 
+class StuckJobs(Protocol):
+    """The failed and the blocked jobs that a node answers for."""
+
+    async def refresh(self) -> None:
+        """Bring the counts up to date, or raise `StoreError`."""
+
+    def count_stuck(self) -> int:
+        """Return their number."""
+        ...
+
+    def count_blocked(self) -> int:
+        """Return how many of them are blocked."""
+        ...
+
+    async def describe_stuck(self, limit: int) -> list[dict[str, Any]]:
+        """Describe up to `limit` of them as stuck messages, or raise `StoreError`."""
+        ...
+
+    async def retry_or_drop(
+        self, ids: Collection[str] | None, on_progress: Callable[[int], None] | None, *, is_retry: bool
+    ) -> tuple[list[str], list[str]]:
+        """Change the jobs with these ids, or all that have failed. Return their ids, and any errors."""
+        ...
+
+
 class Unsent:
     """The answers to `ringcast state unsent`, `retry` and `drop` on one node."""
+
+    jobs: StuckJobs
 
     def __init__(
         self, host: Host, store: NodeStore, relay: OutboxRelay, runs: NodeWorkflows, enqueuing: Enqueuing
@@ -56,7 +86,7 @@ class Unsent:
         return {
             "messages_sent": self._relay.delivered,
             "messages_unsent": waiting + enqueued.waiting,
-            "messages_put_aside": dead_lettered + enqueued.put_aside,
+            "messages_put_aside": dead_lettered + enqueued.put_aside + self.jobs.count_stuck(),
         }
 
     def describe_stuck(self, limit: int) -> list[dict[str, Any]]:
@@ -69,6 +99,10 @@ class Unsent:
     def describe_dead_lettered(self) -> list[dict[str, Any]]:
         """Describe the dead-lettered messages, without any runs."""
         return [message for message in self._stuck_messages() if message["is_put_aside"]]
+
+    def count_runs(self) -> int:
+        """Return the number of runs and jobs that have failed or are blocked."""
+        return sum(len(runs.dead_lettered) for runs in self._runs.failed.values()) + self.jobs.count_stuck()
 
     def count_stuck(self) -> int:
         """Return the number of stuck messages and runs."""
@@ -106,15 +140,21 @@ class Unsent:
 
     async def _list(self, orphaned: OrphanedMessages) -> dict[str, Any]:
         errors = orphaned.errors + await self._enqueuing.refresh()
+        jobs: list[dict[str, Any]] = []
+        try:
+            await self.jobs.refresh()
+            jobs = await self.jobs.describe_stuck(LISTED)
+        except StoreError as error:
+            errors.append(f"the failed jobs are not listed: {error}")
 
         stats = self.stats()
         orphaned_messages = orphaned.describe()
         for message in orphaned_messages:
             counter = "messages_put_aside" if message["is_put_aside"] else "messages_unsent"
             stats[counter] += 1
-        stats["runs_put_aside"] = sum(len(runs.dead_lettered) for runs in self._runs.failed.values())
+        stats["runs_put_aside"] = self.count_runs()
 
-        entries = self.describe_stuck(LISTED) + orphaned_messages
+        entries = self.describe_stuck(LISTED) + orphaned_messages + jobs
         entries.sort(key=lambda entry: entry.get("is_grouped", False))  # Grouped runs stay last.
         listed = entries[:LISTED]
         total = self.count_stuck() + len(orphaned_messages)
@@ -144,11 +184,17 @@ class Unsent:
             if error:
                 errors.append(error)
 
+        job_ids: list[str] = []
+        remaining_ids = None if ids is None else ids.difference(changed_ids)
+        if remaining_ids is None or remaining_ids:
+            job_ids, job_errors = await self.jobs.retry_or_drop(remaining_ids, on_progress, is_retry=is_retry)
+            errors += job_errors
+
         changed_ids += await orphaned.retry_or_drop(ids, is_retry=is_retry)
         return {
-            "ids": changed_ids,
-            "runs": len(run_ids.intersection(changed_ids)),
-            "blocked": len(blocked_ids.difference(changed_ids)),
+            "ids": changed_ids + job_ids,
+            "runs": len(run_ids.intersection(changed_ids)) + len(job_ids),
+            "blocked": len(blocked_ids.difference(changed_ids)) + self.jobs.count_blocked(),
             "errors": errors + orphaned.errors,
         }
 

@@ -1,10 +1,11 @@
-"""Tells from the name of a row which class or shared object of the application it belongs to."""
+"""Tells from the name of a row which class, job or shared object of the application it belongs to."""
 
 from __future__ import annotations
 
 from typing import Any, NamedTuple
 
 from ....discovery.partitions.groups import BUILT_IN
+from ...jobs.ledger.keys import LEDGER_CLASS, function_of_row
 from .row_names import actor_of_row, class_of_row, row_prefixes
 
 _SHARED_OBJECTS = {"ringcast:Dict": "dict", "ringcast:Queue": "queue", "ringcast:Log": "topic"}
@@ -28,6 +29,8 @@ class OwnerOfRow(NamedTuple):
 def owner_of_row(row: str) -> OwnerOfRow:
     """Return the owner of the row with this name."""
     class_name = class_of_row(row)
+    if class_name == LEDGER_CLASS:
+        return OwnerOfRow(function_of_row(row) or "", row)
     if (kind := _SHARED_OBJECTS.get(class_name)) is None:
         prefix = next(filter(row.startswith, row_prefixes(class_name)), row)
         is_of_application = class_name != row and not class_name.startswith(BUILT_IN)

@@ -168,6 +168,16 @@ class IndexEntry(NamedTuple):
         return f"!{_LETTERS[self.status]}{self.place}{self.id_digest}{self.extent}"
 
 
+def place_at(time: float) -> str:
+    """Return the first `IndexEntry.place` that has a Unix time."""
+    return IndexEntry.of("", time, "0" * 32, None, "").place
+
+
+def time_of_place(place: str) -> float:
+    """Return the Unix time in an `IndexEntry.place`."""
+    return (_LAST_MICROSECOND - int(place[:_AGE_DIGITS], 16)) / 1e6
+
+
 def listed_after(status: str, place: str) -> str:
     """Return the key after which to read the index, to get the runs of a status that come after the one at `place`.
 

@@ -5,27 +5,34 @@ A request has the fields that `OperatorRequests.listed` takes, and names ``class
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any
 
 from ringcast._timing.clock import monotonic
 
-from .handles.listing import PAGE
-from .operator_requests import Answer, OperatorRequests
+from ..durable.workflows.handles.listing import PAGE
+from ..durable.workflows.operator_requests import Answer, OperatorRequests, limit_in
+from ..jobs.operator_requests import JobRequests
 
 SEARCH_SECONDS = 0.2
 """After this time, a search begins no further class. Its answer must arrive within the timeout of one request."""
 
 
-async def list_batch(classes: Sequence[OperatorRequests], request: Mapping[str, Any]) -> Answer:
+async def list_batch(classes: Sequence[OperatorRequests | JobRequests], request: Mapping[str, Any]) -> Answer:
     """Return the newest ``runs`` of all classes together, or those of the job whose id is ``job``.
 
     A search returns ``pages`` instead: the first answer of each class, for as many classes as fit, and at least one.
     """
+    functions = [one for one in classes if isinstance(one, JobRequests)]
     if "job" in request:
-        return {"runs": await OperatorRequests.find_job(classes, str(request["job"]))}
+        found_by_function = await asyncio.gather(*(one.with_id(str(request["job"])) for one in functions))
+        return {"runs": [job for jobs in found_by_function for job in jobs]}
     if "limit" in request:
-        return {"runs": await OperatorRequests.newest_of(classes, request)}
+        runs = await JobRequests.newest_of(functions, request)
+        if workflows := [one for one in classes if isinstance(one, OperatorRequests)]:
+            runs += await OperatorRequests.newest_of(workflows, request)
+        return {"runs": sorted(runs, key=lambda run: run["place"])[: limit_in(request)]}
 
     deadline = monotonic() + SEARCH_SECONDS
     pages: list[Answer] = []
