@@ -6,7 +6,8 @@ The check has no effects, because nothing in it is connected to anything that co
 * `inert_actor` and `inert_run` give the real workflow engine hosts that never let a step call anything, and that save
   only to memory. The application's node is never started, so its refs and shared objects refuse every call.
 * `dry_replay` takes one run through its history on those hosts, and decides when it has come as far as it can.
-* `pending_calls` compares reminders and undelivered messages with their handlers.
+* `pending_calls` compares reminders and undelivered messages with their handlers, and `stored_jobs` jobs with their
+  functions.
 * `declared_types` compares stored values with their annotations.
 * `checker` goes through the rows, and `report` groups what it finds.
 

@@ -7,7 +7,7 @@ The same requests arrive on the control channel and, as the RPC method ``observe
     actors   a listing by ``class``, ``state``, ``waiting``, ``sort`` and ``limit``; with ``count``, totals by class
     tree     the supervised actors, more of them than a report holds
     runs     the hosted classes that have runs, or the runs of one ``class``; see `durable.workflows.operator_requests`
-             with ``classes``, those of several; see `durable.workflows.class_batches`
+             with ``classes``, those of several; see `class_batches`
     run      one of those runs, with its steps
 """
 

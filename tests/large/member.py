@@ -26,7 +26,6 @@ from ringcast.discovery.lease_gate import boot_time
 from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.swim.swim import _Peer
 from ringcast.runtime.durable import poll
-from ringcast.runtime.durable.workflows.lifecycle import retrying_jobs
 from ringcast.runtime.node.control import Control
 from tests.large.application import ACCOUNTS, JOBS, SIZE, Order, Plant, Renderer
 from tests.large.size import APPROVALS, CUSTOMERS, DONE_PER_JOB, POOL_SIZE
@@ -231,8 +230,6 @@ async def main(seeds: list[str]) -> None:
 
 if __name__ == "__main__":
     poll.FIRST_PRUNE = 86_400.0, 86_400.0  # At a random time, its cost would count for some command.
-    # So would this repetition of the search that each change of the members is charged for.
-    retrying_jobs.SECOND_SEARCH_AFTER = 86_400.0
     count_statements()
     count_requests()
     ringcast.run(main(sys.argv[1:]))

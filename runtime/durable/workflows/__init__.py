@@ -17,7 +17,7 @@ when its actor leaves memory.
 
 Each layer imports only those below it, and a contract in .ci/layers.toml keeps it so:
 
-* `operator_requests` answers ``ringcast runs`` and the dashboard, and `class_batches` does so for many classes at once.
+* `operator_requests` answers ``ringcast runs`` and the dashboard.
 * `node_workflows` has what the workflows of one node share, and `actor_workflows` has those of one actor.
 * `handles` serves callers: start, status, result, follow, cancel and listing.
 * `lifecycle` connects runs to the actor's activation and transactions: it resumes, saves and finishes them.

@@ -14,7 +14,7 @@ import pytest
 from ringcast import DurableActor, Node, NodeConfig, RingcastError, handler, start, using
 from ringcast.runtime.cli.inquiry import Inquiry
 from ringcast.runtime.durable.access.node_store import NodeStore
-from ringcast.runtime.durable.workflows import class_batches
+from ringcast.runtime.reports import class_batches
 from ringcast.runtime.node.control import framed, opened
 from ringcast.runtime.node.host_lists import with_own_hosts, with_shared_hosts
 from ringcast.runtime.reports import run_search
