@@ -32,17 +32,12 @@ class JobMessage(NamedTuple):
     method: Callable[..., Any]
     kwargs: dict[str, Any]
 
-    @property
-    def random_id(self) -> str | None:
-        """The job's id, unless that is derived from an idempotency key."""
-        return None if self.id.startswith(KEYED_PREFIX) else self.id
-
 
 class JobTarget:
     """The base class of `JobFunction`, which ``send`` and ``step`` accept in place of a ref's method."""
 
-    def _to_send(self, ref: RefFactory, kwargs: dict[str, Any], owner: str = "") -> JobMessage:
-        """Return the message that ``send`` stores. `owner` is the prefix of the caller's idempotency keys."""
+    def _to_send(self, ref: RefFactory, kwargs: dict[str, Any]) -> JobMessage:
+        """Return the message that `Context.send` stores."""
         raise NotImplementedError
 
     def _as_step(self, workflow: Any, name: str, call: partial[Any], policy: StepPolicy) -> Coroutine[Any, Any, Any]:

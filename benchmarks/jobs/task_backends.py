@@ -28,7 +28,7 @@ import psycopg
 from benchmarks.harness.comparison import duration, markdown, rate
 from benchmarks.harness.machine import machine
 from benchmarks.servers import postgresql_server
-from ringcast.runtime.durable.indexes.entries import index_id
+from ringcast.runtime.jobs.ledger.keys import JobList, ledger_row
 
 BURSTS = 3
 BURST_SECONDS = 300
@@ -68,7 +68,9 @@ class ComparedBackend(NamedTuple):
 RINGCAST = ComparedBackend(
     "ringcast.django",
     "ringcast.django.TaskBackend",
-    f"SELECT count(*) FROM ringcast.ringcast_item WHERE id = '{index_id('tasks.default')}' AND key LIKE '!d%'",
+    # The key of an entry ends with the number of its jobs, in two hexadecimal digits.
+    "SELECT sum(('x' || right(key, 2))::bit(8)::int) FROM ringcast.ringcast_item "
+    f"WHERE id = '{ledger_row('tasks.default')}' AND key LIKE '{JobList.DONE}%'",
 )
 DATABASE = ComparedBackend(
     "django_tasks_db",

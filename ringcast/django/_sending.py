@@ -13,8 +13,8 @@ from django.db import connection, connections
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
-from ..actors.actor import Actor, actor_type
-from ..actors.ref import ActorRef, ref_class
+from ..actors.actor import Actor
+from ..actors.ref import ActorRef
 from ..actors.unpickled import LateCaller
 from ..runtime.clients.enqueue import ClientSender
 from ..runtime.codec.codec import Codec
@@ -53,19 +53,18 @@ def send[**P](job: JobFunction[P, object, object], /, *args: P.args, **kwargs: P
     require_job(job, "send")
     job._check_arguments(args, kwargs)
     require_default_transaction(job.name)
-    message = job._to_send(job_ref, kwargs)
     if is_eager():
         from ._eager import EagerJob
 
-        EagerJob(job, message.id, args, message.kwargs).run_after_commit()
-        return message.id
+        id = job._new_id()
+        EagerJob(job, id, args, job._with_delay(kwargs)).run_after_commit()
+        return id
     if connection.vendor != "postgresql":
         raise ConfigError(
             f"send cannot enqueue {job.name} in a transaction of {connection.display_name}: use PostgreSQL as "
             f"DATABASES['default'], or set RINGCAST_EAGER = True for development. {_WITHOUT_TRANSACTION}"
         )
-    _sender_for(named_store()).send_blocking(connection, message.method, args, message.kwargs, message.random_id)
-    return message.id
+    return _sender_for(named_store()).send_blocking(connection, job, args, kwargs, owner="")
 
 
 def is_eager() -> bool:
@@ -94,12 +93,6 @@ def require_default_transaction(name: str) -> None:
 def _is_in_atomic(database: Any) -> bool:
     """Return whether the application has entered ``atomic``. The blocks around a ``TestCase`` do not count."""
     return any(not block._from_testcase for block in database.atomic_blocks)
-
-
-def job_ref(cls: type[Actor], key: str) -> Any:
-    """Return a ref that names a job's actor in a message."""
-    actor = actor_type(cls)
-    return ref_class(actor)(LateCaller(None, actor), actor.name, key, None)
 
 
 def new_codec() -> Codec:

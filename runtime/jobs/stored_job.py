@@ -1,30 +1,28 @@
 """Reads a sent job from PostgreSQL on the application's own connection. It needs no node, and changes nothing.
 
-A job is in one of four places: among the waiting messages, in the outbox, among the refused messages, or in its own
-row. It enters the next place before it leaves the last, so one statement, with its one snapshot, always finds it.
+A job is among the waiting messages, in their outbox, among the refused messages, in a row of its own from before its
+function had a ledger, or in that ledger. It enters the next place before it leaves the last, so one statement, with its
+one snapshot, always finds it.
 
-The index leads straight to a waiting message and to a row. The other two places must be searched, so they are read only
-if the job is nowhere else. The outbox holds only a window of any backlog.
+The outbox and the refused messages must be searched, so they are read only if the job is nowhere else. The outbox holds
+only a window of any backlog. A ledger's head is sent only if it names the job, because it grows with the running jobs.
 """
-
-from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
-from ringcast.errors import CallError, WorkerLost
+from ringcast.errors import CallError, RunCancelled
 
+from ...actors.job_target import KEYED_PREFIX
+from ...actors.run_handle import RunStatus
 from ..durable.enqueue import messages
 from ..durable.outbox.message import MESSAGE_PREFIX
 from ..durable.rows.row_names import row_id
-from ..durable.workflows.history.archive import ArchivedRun
-from ..durable.workflows.history.attempts import JOB_STEP
-from ..durable.workflows.history.format import RunDecoder, decode, decode_record, run_id_of
-from ..durable.workflows.history.keys import CALL, OUTCOME, STEPS, archive_item, is_unique_id
-from ..durable.workflows.history.records import STEP, RunMetadata, StepRecord, StepStatus
-from ..durable.workflows.history.status import RunStatus, status_of
 from ..stores.enqueued_items import AFTER_ALL, PUT_ASIDE, ROW
+from .ledger.head import LedgerHead
+from .ledger.keys import CALL, HEAD, OUTCOME, RECORD, JobList, is_job_id, ledger_row
+from .ledger.records import CANCELLED, DONE, ENDED, FAILED, QUEUED, JobRecord, decode
 
 if TYPE_CHECKING:
     from ..codec.codec import Codec
@@ -32,7 +30,9 @@ if TYPE_CHECKING:
 Fetch = Callable[[str, list[Any]], Iterable[Sequence[Any]]]
 """Runs a statement with ``%s`` for its parameters, and returns its rows."""
 
-_IN_ROW = "id = %s"
+_IN_ROWS = "id = ANY(%s)"
+_WITH_KEYS = "id = ANY(%s) AND key = ANY(%s)"
+_WITH_KEY_CONTAINING = "id = ANY(%s) AND key = %s AND position(%s IN value) > 0"
 _IN_RANGE = "id = %s AND key > %s AND key < %s"
 _CONTAINING = f"{_IN_RANGE} AND position(%s IN value) > 0"
 
@@ -44,6 +44,11 @@ class StoredFailure(NamedTuple):
     message: str
     traceback: str = ""
 
+    @classmethod
+    def of(cls, kind: type[Exception], message: str) -> Self:
+        """Describe a failure for which no exception is stored."""
+        return cls(f"{kind.__module__}:{kind.__qualname__}", message)
+
 
 class StoredJob(NamedTuple):
     """One job's arguments, progress and outcome, as read from the store.
@@ -51,7 +56,7 @@ class StoredJob(NamedTuple):
     Attributes:
         name: The name of its function.
         args: Its positional arguments.
-        status: It is ``running`` only from the saved beginning of an attempt. An undelivered job is ``queued``.
+        status: It is ``running`` while a node holds it. An undelivered job is ``queued``.
         attempts: How many attempts have begun.
         first_began: The Unix time at which the first attempt began.
         last_began: The Unix time at which the latest attempt began.
@@ -62,7 +67,7 @@ class StoredJob(NamedTuple):
 
     name: str
     args: Sequence[Any]
-    status: RunStatus = RunStatus.QUEUED
+    status: RunStatus = QUEUED
     attempts: int = 0
     first_began: float | None = None
     last_began: float | None = None
@@ -72,7 +77,7 @@ class StoredJob(NamedTuple):
 
 
 class StoredJobReader:
-    """Finds jobs with random ids, whose functions have ``keep=``. Other jobs are archived without their arguments."""
+    """Finds jobs with random ids, whose functions have ``keep=``. Other jobs lose their arguments at their end."""
 
     def __init__(self, fetch: Fetch, schema: str, codec: Codec) -> None:
         """`schema` is the quoted name of the store's schema."""
@@ -82,12 +87,16 @@ class StoredJobReader:
 
     def find(self, names: Sequence[str], id: str) -> StoredJob | None:
         """Return the job with this id among those of some functions, or None if it is unknown or has expired."""
-        if not is_unique_id(id):
+        if not is_job_id(id) or id.startswith(KEYED_PREFIX):
             return None
-        by_key: list[tuple[str, list[Any]]] = []
+        ledgers = [ledger_row(name) for name in names]
+        by_key: list[tuple[str, list[Any]]] = [
+            (_WITH_KEYS, [ledgers, [RECORD + id, CALL + id, OUTCOME + id]]),
+            (_WITH_KEY_CONTAINING, [ledgers, HEAD, id.encode()]),
+            (_IN_ROWS, [[row_id(name, id) for name in names]]),
+        ]
         for name in names:
             prefix = messages.prefix_for((name, id, None))
-            by_key.append((_IN_ROW, [row_id(name, id)]))
             by_key.append((_IN_RANGE, [ROW, prefix, prefix + AFTER_ALL]))
         searches = [
             (_CONTAINING, [ROW, start, start + AFTER_ALL, id.encode()]) for start in (MESSAGE_PREFIX, PUT_ASIDE)
@@ -104,11 +113,13 @@ class StoredJobReader:
             rows.setdefault(row, {})[key] = bytes(value)
 
         for name in names:
-            items = rows.get(row_id(name, id), {})
-            if archive_item(id) in items:
-                return self._archived(name, id, items)
-            if (live := self._live(name, id, items)) is not None:
-                return live
+            if RECORD + id in (items := rows.get(ledger_row(name), {})):
+                return self._in_ledger(name, id, items)
+            if items := rows.get(row_id(name, id), {}):
+                from ringcast.legacy.stored_tasks import task_in_row
+
+                if (job := task_in_row(name, id, items, self._codec)) is not None:
+                    return job
         return self._undelivered(names, id, rows.get(ROW, {}))
 
     def _undelivered(self, names: Sequence[str], id: str, items: dict[str, bytes]) -> StoredJob | None:
@@ -120,83 +131,41 @@ class StoredJobReader:
                 job = StoredJob(name, self._first_part(message.packed))
                 if message.error is None:
                     return job
-                return job._replace(status=RunStatus.FAILED, failure=_failure(CallError, message.error))
+                return job._replace(status=FAILED, failure=StoredFailure.of(CallError, message.error))
         return None
 
-    def _live(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
-        """Decode an unfinished or failed job from the items of its row. Return None if they hold no such job."""
-        header_key = next((key for key in items if run_id_of(key) == id), None)
-        if header_key is None:
+    def _in_ledger(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
+        """Decode a job from the items of its ledger. Return None if it has expired."""
+        record = JobRecord.read(id, items[RECORD + id])
+        call = items.get(CALL + id, record.call)
+        if call is None or record.has_expired(time.time()):
             return None
-        decoder = RunDecoder(header_key.removesuffix(id))
-        for key in sorted(items):
-            if key.startswith(header_key):
-                decoder.add(key, items[key])
-        [run] = decoder.runs()
-        header = run.header
-        step = _step_among(run.records.values(), run.metadata)
-        job = _with_attempts(StoredJob(name, self._first_part(run.call)), step)
+        job = StoredJob(name, self._first_part(call), record.status)
+        if grant := LedgerHead.read(items.get(HEAD)).grants().get(id):
+            _, token = grant
+            record.count_start(token)
+            job = job._replace(status="running")
+        if record.starts:
+            attempts, first, last = record.starts
+            job = job._replace(attempts=attempts, first_began=first / 1e6, last_began=last / 1e6)
+        elif record.times:
+            job = job._replace(
+                attempts=record.tries, first_began=record.times[0] / 1000, last_began=record.times[-2] / 1000
+            )
+        if record.status in ENDED:
+            # A failed job gets a new stamp when a caller takes its error.
+            is_stamped_later = record.listed_in is JobList.HANDLED and record.times
+            job = job._replace(ended=record.times[-1] / 1000 if is_stamped_later else record.stamp / 1e6)
 
-        if header.error is not None:
-            # A job that was stopped for crashing its node has no exception.
-            failure = StoredFailure(*header.failure[:3]) if header.failure else _failure(WorkerLost, header.error)
-            ended = step.times[-1] / 1000 if step.times else None
-            return job._replace(status=RunStatus.FAILED, failure=failure, ended=ended)
-        status = status_of(header, has_begun=not run.metadata.is_queued)
-        if status is RunStatus.RUNNING and step.is_open and not _is_in_attempt(step):
-            status = RunStatus.QUEUED  # It has a slot, and waits for a process.
-        return job._replace(status=status)
-
-    def _archived(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
-        """Decode a finished job from the items of its row. Return None if it has expired, or is being removed."""
-        run = ArchivedRun.read(id, items[archive_item(id)])
-        call = items.get(archive_item(id, CALL))
-        stored_outcome = items.get(archive_item(id, OUTCOME))
-        if run.expires <= time.time() or call is None or stored_outcome is None:  # A removal begins with the parts.
-            return None
-        pages = [page for key, page in items.items() if key.startswith(archive_item(id, STEPS))]
-        records = [decode_record(record) for page in pages for record in decode(page)]
-        job = StoredJob(name, self._first_part(call), RunStatus(run.status), ended=run.ended)
-        job = _with_attempts(job, _step_among(records, run.metadata))
-
-        outcome = decode(stored_outcome)
-        if isinstance(outcome, bytes):
-            return job._replace(result=self._first_part(outcome), failure=None)
-        # A run also counts as done if its result could not be stored.
-        status = RunStatus.FAILED if job.status is RunStatus.DONE else job.status
-        return job._replace(status=status, failure=StoredFailure(*outcome[:3]))
+        outcome = items.get(OUTCOME + id, record.outcome)
+        if record.status == CANCELLED:
+            return job._replace(failure=StoredFailure.of(RunCancelled, f"the job {name}[{id}] was cancelled"))
+        if outcome is None:
+            return job
+        if record.status == DONE:
+            return job._replace(result=self._first_part(outcome))
+        return job._replace(failure=StoredFailure(*decode(outcome)[:3]))
 
     def _first_part(self, encoded: bytes) -> Any:
         """Decode the positional arguments of a call, or a result."""
         return self._codec.unpack_stored(encoded)[0]
-
-
-def _step_among(records: Iterable[StepRecord], metadata: RunMetadata) -> StepRecord:
-    """Return the record of a job's step. That of a failed job is in its metadata, and a new job has none yet."""
-    candidates = [*map(decode_record, metadata.failed), *records]
-    return next((record for record in candidates if record.name == JOB_STEP), StepRecord(JOB_STEP, STEP))
-
-
-def _is_in_attempt(step: StepRecord) -> bool:
-    return len(step.times) % 2 == 1  # The times alternate between beginnings and ends.
-
-
-def _was_cancelled_in_attempt(step: StepRecord) -> bool:
-    is_cancelled = step.status in (StepStatus.CANCELLED, StepStatus.ABANDONED)
-    has_further_times = len(step.times) >= 2 * (step.tries + 1)
-    # A step that is cancelled before its first attempt gets one moment as its beginning and its end.
-    return is_cancelled and has_further_times and step.times[-2] != step.times[-1]
-
-
-def _with_attempts(job: StoredJob, step: StepRecord) -> StoredJob:
-    """Add to a job the number, the times and the latest failure of the attempts that its step has recorded."""
-    attempts = step.tries + (_is_in_attempt(step) or _was_cancelled_in_attempt(step))  # `tries` counts neither.
-    if not attempts or not step.times:
-        return job
-    beginnings = [milliseconds / 1000 for milliseconds in step.times[::2]]
-    failure = None if step.error is None else StoredFailure(*step.outcome[:3])
-    return job._replace(attempts=attempts, first_began=beginnings[0], last_began=beginnings[-1], failure=failure)
-
-
-def _failure(cls: type[Exception], message: str) -> StoredFailure:
-    return StoredFailure(f"{cls.__module__}:{cls.__qualname__}", message)

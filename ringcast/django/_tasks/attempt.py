@@ -16,7 +16,6 @@ from ringcast.system.sigterm_guard import is_failure_after_sigterm
 from ...actors.supervision import Fatal
 from ...actors.task_calls import TaskCall
 from ...runtime.codec.exceptions import text_of, type_name_of
-from ...runtime.durable.workflows.history.status import RunStatus
 from ...runtime.jobs.current import CurrentJob, current_job
 from ...runtime.jobs.stored_job import StoredFailure, StoredJob
 from ...runtime.workers.dedicated.job_memory import is_repeated_for_memory
@@ -60,12 +59,12 @@ def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any
         has_try_left = current.attempt < current.tries and not is_final
         # In the other two cases, the node repeats even the last attempt.
         if has_try_left or is_repeated_for_memory() or is_failure_after_sigterm(error):
-            failed = running._replace(status=RunStatus.WAITING, failure=failure)
+            failed = running._replace(status="waiting", failure=failure)
         else:
-            failed = running._replace(status=RunStatus.FAILED, failure=failure, ended=time.time())
+            failed = running._replace(status="failed", failure=failure, ended=time.time())
         announce("task_finished", failed)  # Django's own receiver logs the exception that is being handled.
         raise
-    done = running._replace(status=RunStatus.DONE, result=value, failure=None, ended=time.time())
+    done = running._replace(status="done", result=value, failure=None, ended=time.time())
     announce("task_finished", done)
     return value
 
@@ -82,7 +81,7 @@ def _storable(value: object) -> Any:
 def _running_job(name: str, call: TaskCall, current: CurrentJob) -> StoredJob:
     """Describe a job whose attempt begins now. Only a further attempt reads the store, to learn of the earlier ones."""
     now = time.time()
-    job = StoredJob(name, call, RunStatus.RUNNING, current.attempt, first_began=now, last_began=now)
+    job = StoredJob(name, call, "running", current.attempt, first_began=now, last_began=now)
     if current.attempt > 1:
         with contextlib.suppress(DatabaseError, RingcastError):  # These details are not worth an attempt.
             if (stored := find_sent_job([name], current.id)) is not None:

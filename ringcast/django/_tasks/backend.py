@@ -11,7 +11,6 @@ from django.apps import apps
 from django.core import checks
 
 from ...actors.task_calls import TaskCall
-from ...runtime.durable.workflows.history.status import RunStatus
 from ...runtime.jobs.definition import AnyJob
 from ...runtime.jobs.stored_job import StoredJob
 from .._eager import EagerJob
@@ -83,7 +82,7 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
 
         def complete(value: object) -> None:  # The caller cannot refresh its result.
             began = call.enqueued_at
-            done = StoredJob(job.name, call, RunStatus.DONE, attempts=1, first_began=began, last_began=began)
+            done = StoredJob(job.name, call, "done", attempts=1, first_began=began, last_began=began)
             update_result(result, done._replace(ended=time.time(), result=value))
 
         eager.run_after_commit(complete)

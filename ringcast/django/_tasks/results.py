@@ -12,16 +12,15 @@ from django.conf import settings
 from ringcast.errors import RemoteError
 
 from ...actors.task_calls import TaskCall
-from ...runtime.durable.workflows.history.status import RunStatus
 from ...runtime.jobs.stored_job import StoredFailure, StoredJob
 from .functions import find_task_function
 from .library import FAILED, OLDER_TASK_FIELDS, READY, RUNNING, SUCCESSFUL, base, instance_of, normalize_json
 
 _STATUSES = {
-    RunStatus.RUNNING: RUNNING,
-    RunStatus.DONE: SUCCESSFUL,
-    RunStatus.FAILED: FAILED,
-    RunStatus.CANCELLED: FAILED,
+    "running": RUNNING,
+    "done": SUCCESSFUL,
+    "failed": FAILED,
+    "cancelled": FAILED,
 }
 """Django's status for each status of a job. Every other one is `READY`."""
 

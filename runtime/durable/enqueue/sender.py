@@ -41,10 +41,9 @@ def encode(
     codec: Codec,
     max_bytes: int,
     class_name: Callable[[ActorRef], str],
-    job_id: str | None = None,
     carried: str = "",
 ) -> Item:
-    """Check and encode a message as `Context.send` does, and give it an id; see `new_id` for `job_id`."""
+    """Check and encode a message as `Context.send` does, and give it an id."""
     ref, message, args, kwargs = resolve_call(method, args, kwargs, "send")
     refusal = f"cannot send {display(ref._type_name, ref._key)}.{message.name}"
     packed = pack_call(ref, message, args, kwargs, codec, refusal)
@@ -55,7 +54,7 @@ def encode(
             certainty=NOT_SENT,
         )
     target = class_name(ref), plain_key(ref._key), ref._node
-    sent = OutboxMessage(0, new_id(time.time(), job_id), target, message.name, packed, trace=carried)
+    sent = OutboxMessage(0, new_id(time.time()), target, message.name, packed, trace=carried)
     return Item(prefix_for(sent.target), sent.id, sent.to_value(codec))
 
 

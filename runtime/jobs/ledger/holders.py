@@ -116,6 +116,8 @@ class JobHolders:
         holder = self._head.holders[node]
         is_cancelled = token in holder.cancelled
         self.revoke(job)
+        if is_cancelled or result.value is not None:
+            job.count_start(token)
         if result.times and (is_cancelled or result.status != QUEUED):
             job.add_attempt(*result.times)
         if is_cancelled:
@@ -193,6 +195,7 @@ class JobHolders:
                 await self._end_attempt(job, AttemptResult(QUEUED))
             else:
                 self.revoke(job)
+                job.count_start(token)
                 await self._jobs.fail(job, *self._jobs.function.failure_of_lost_nodes(job))
                 self.lost.append(job)
         del self._head.holders[node]

@@ -183,6 +183,7 @@ class JobLifecycle:
         job.tries = 0
         job.losses = 0
         job.times = ()
+        job.starts = ()
         job.failed_on = ()
         return True
 

@@ -266,6 +266,7 @@ class JobLedger:
                 self.holders.cancel(job)
                 return True
             self.holders.revoke(job)
+            job.count_start(grant[1])
         if is_cancellation:
             jobs.end(job, CANCELLED)
         else:

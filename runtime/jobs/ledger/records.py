@@ -87,6 +87,8 @@ class JobRecord:
         events: The number of events in those.
         event_bytes: The bytes of those events.
         emitted: The token of the attempt whose items are the latest events, and how many of them are saved.
+        starts: For a task queue, the number of its attempts, and the tokens of the first and the latest one. Django
+            shows a token as the start while an attempt runs, and that time must not change afterwards.
     """
 
     id: str
@@ -123,6 +125,7 @@ class JobRecord:
     events: int = 0
     event_bytes: int = 0
     emitted: Sequence[int] | None = None
+    starts: Sequence[int] = ()
 
     @classmethod
     def read(cls, id: str, value: bytes) -> Self:
@@ -162,6 +165,14 @@ class JobRecord:
         if len(times) > 2 * ATTEMPTS_KEPT:
             del times[2:4]
         self.times = times
+
+    def count_start(self, token: int) -> None:
+        """Add the attempt of a grant to `starts`, before that uses a try."""
+        if self.task is None:
+            return
+        # A job that was imported with attempts has only their times.
+        count, first, *_ = self.starts or (self.tries, self.times[0] * 1000 if self.tries and self.times else token)
+        self.starts = count + 1, first, token
 
 
 _stored_fields = attrgetter(*(field.name for field in fields(JobRecord)[1:]))

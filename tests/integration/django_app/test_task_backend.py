@@ -155,6 +155,8 @@ waiting = [write.using(queue_name="serial", priority=priority).enqueue(str(prior
 while len(json.loads(runs("list", "--status", "queued", "--json"))["runs"]) < 3:
     time.sleep(0.1)
 until(write.enqueue("go"))
+large = until(echo.enqueue("x" * 5000))
+assert (large.args, large.return_value) == (["x" * 5000], [["x" * 5000], {}])
 assert until(first).started_at == began
 until(waiting[0])
 assert notes() == ["go", "100", "0", "-100"], notes()
@@ -258,14 +260,14 @@ def test_generated_tasks_end_as_planned_in_another_schema(site: Project, seed: i
         site.script(START + GENERATED)
 
 
-ANOTHER_JOB_OF_THAT_NAME = """
+ACTOR_OF_THAT_NAME = """
 from shop.settings import *
-from ringcast import job
+from ringcast import DurableActor
 
 TASKS = {}
 
-@job(name="tasks.default")
-def takes_nothing(): ...
+class TakesNothing(DurableActor[None], name="tasks.default"):
+    async def run(self): ...
 """
 
 REFUSED = """
@@ -276,9 +278,36 @@ assert is_unknown("0" * 32)
 
 
 def test_a_task_that_a_worker_refuses_has_failed(site: Project) -> None:
-    site.append("other.py", ANOTHER_JOB_OF_THAT_NAME)
+    site.append("other.py", ACTOR_OF_THAT_NAME)
     with site.running("manage.py", "ringcast", "up", "--settings=other"):
         site.script(START + REFUSED)
+
+
+JOB_OF_THAT_NAME = """
+from shop.settings import *
+from ringcast import job
+
+TASKS = {}
+
+@job(name="tasks.default")
+def takes_nothing(): ...
+"""
+
+BLOCKED = """
+result = write.enqueue("unblocked")
+while result.id not in runs("list", "--status", "blocked", "--json"):
+    time.sleep(0.1)
+result.refresh()
+assert (result.status, result.attempts, result.errors) == ("READY", 0, []), result
+"""
+
+
+def test_a_task_that_does_not_fit_its_worker_is_ready_for_the_next(site: Project) -> None:
+    site.append("other.py", JOB_OF_THAT_NAME)
+    with site.running("manage.py", "ringcast", "up", "--settings=other"):
+        site.script(START + BLOCKED)
+    with worker(site):
+        site.wait_for_notes("unblocked")
 
 
 ENQUEUED_YESTERDAY = """
@@ -365,7 +394,7 @@ done = backend.get_result(os.environ["DONE"])
 with transaction.atomic():
     backlog = [write.enqueue("waiting") for _ in range(20_000)]
 cursor = connection.cursor()
-# Copy the finished task's items and index entries under other ids.
+# Copy the finished task's record under other ids.
 cursor.execute(
     '''INSERT INTO ringcast.ringcast_item (id, key, value)
     SELECT replace(id, %(id)s, md5(n::text)), replace(key, %(id)s, md5(n::text)), value
@@ -394,7 +423,7 @@ for _ in ("without statistics", "with them"):
 def test_a_result_is_found_with_a_few_rows_in_a_large_store(site: Project) -> None:
     with worker(site):
         site.variables["DONE"] = site.script(START + "print(until(write.enqueue('done')).id)").strip()
-    site.timeout = 900  # It inserts over a million rows.
+    site.timeout = 900  # It inserts 220,000 rows.
     site.script(START + LARGE_STORE)
 
 
