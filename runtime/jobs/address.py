@@ -39,7 +39,7 @@ from ..durable.turn.step_receipts import StepAsk, parking
 from ..durable.turn.stored_errors import mark_final
 from ..durable.workflows.handles.cancelling import parse_request
 from ..durable.workflows.handles.lookup import MEMBER, key_prefix_of
-from ..durable.workflows.history.keys import bare_key
+from ..durable.workflows.history.keys import FOR_HTTP_USER, bare_key
 from ..durable.workflows.lifecycle.parent_parking import PARK_AFTER
 from .address_streams import follow_items, outcome_items, result_items
 from .definition import is_delay
@@ -47,7 +47,7 @@ from .found_job import FoundJob, JobFinder
 from .function import id_of_message
 from .ledger.keys import is_job_id
 from .ledger.records import ENDED, NewJob
-from .lookup import derived_id, handle_ids
+from .lookup import address_of, derived_id, handle_ids
 from .sending import encode_call
 
 if TYPE_CHECKING:
@@ -103,7 +103,7 @@ class JobAddressCell(Cell):
         if new.key is None:
             return job
         if job.record.key != new.key:  # Somebody else has computed this id.
-            job = await finder.enqueue(new._replace(id=derived_id(self.key, new.key)))
+            job = await finder.enqueue(new._replace(id=derived_id(self.key, new.key), address=address_of(self.key)))
         stored = job.record.digest
         is_repetition = stored in (None, new.digest) or is_retry(stored, _without_options(envelope), self.host.codec)
         if not is_repetition and isinstance(envelope.reply_to, IdempotentCall):  # A sent job is ignored instead.
@@ -140,6 +140,7 @@ class JobAddressCell(Cell):
             parent=step and (step.row, step.item, step.may_park),
             source=() if isinstance(envelope.reply_to, DeliveryAttempt) else None,
             definition=self.actor_class.name if self.actor_class.actor.by_value else None,
+            address=None if id == self.key else address_of(self.key),
         )
 
     def _id_and_key(self, envelope: Envelope, step: StepAsk | None) -> tuple[str, str | None]:
@@ -155,8 +156,13 @@ class JobAddressCell(Cell):
             # Only members and the database's users can send messages, so the owner that one names can be trusted.
             owner = (envelope.kwargs or {}).get(OWNER_KEYWORD, "")
             return own_id or id_of_message(reply_to.message_id), f"{owner}{own_id}" if is_keyed_id else None
-        is_http_user = key_prefix_of(envelope) is None  # They choose their keys, and may repeat them.
-        return os.urandom(16).hex() if own_id is None or is_keyed_id or is_http_user else own_id, None
+        return self.key if self._is_new_id(envelope) else os.urandom(16).hex(), None
+
+    def _is_new_id(self, envelope: Envelope) -> bool:
+        """Return whether a call's sender has made this key up for one job. Users of a gateway may repeat theirs."""
+        owner = (envelope.kwargs or {}).get(OWNER_KEYWORD)
+        is_http_user = key_prefix_of(envelope) is None or owner == FOR_HTTP_USER
+        return is_job_id(self.key) and not self.key.startswith(KEYED_PREFIX) and not is_http_user
 
     def _refusal(self, envelope: Envelope, why: str) -> RingcastError:
         return self.error(WrongArguments, envelope.message, f"{self.name} was not enqueued: {why}")
@@ -296,7 +302,7 @@ class JobAddressCell(Cell):
         super().retire(reason)
         for ask, task in asks.items():
             task.cancel()
-            if ask.reply_to is not None and (isinstance(ask.reply_to, IdempotentCall) or is_job_id(self.key)):
+            if ask.reply_to is not None and (isinstance(ask.reply_to, IdempotentCall) or self._is_new_id(ask)):
                 self.put(ask, None)  # The end of the cell passes it on.
             else:
                 self.host.refuse(

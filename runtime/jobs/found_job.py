@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from itertools import batched
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
+from ringcast._error_phrases import CANCELLED_BY_ACTOR
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, CodecError, RunCancelled, UnknownRun, Unreachable
 
 from ...actors.run_handle import DELIVERY_IS_SLOWED, ID_MAX, RunStatus
@@ -159,7 +160,7 @@ class JobFinder:
         record = job.record
         cell = self.cell
         if record.status == CANCELLED:
-            what = f"the job {cell.name} was cancelled"
+            what = f"the job {cell.name} {CANCELLED_BY_ACTOR}"
             return None, mark_final(cell.error(RunCancelled, self.function.handler, what, MAYBE_EXECUTED))
         outcome = await self.items.outcome_of(record)
         if outcome is None:

@@ -5,7 +5,8 @@ random id cannot be guessed, so it works for everybody who may call the job. One
 be computed, so the rules of `durable.workflows.handles.lookup` decide who may use it.
 
 A caller may also choose the two apart, as the users of a gateway do, or use the id of somebody else's key. Its job then
-gets a *derived* id, from both and from the caller's name.
+gets a *derived* id, from both and from the caller's name, or a random one. It is found only at the key that the caller
+has chosen, because a gateway authorizes its users by that.
 """
 
 import hashlib
@@ -13,6 +14,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from ...actors.job_target import KEYED_PREFIX
+from ...actors.keys import plain_key
 from ..durable.workflows.history.keys import FOR_HTTP_USER, bare_key, is_of_member
 from .ledger.keys import is_job_id
 from .ledger.records import JobRecord
@@ -29,6 +31,11 @@ def derived_id(actor_key: object, stored_key: str) -> str:
     return KEYED_PREFIX + hashlib.blake2b(text, digest_size=_ID_DIGITS // 2).hexdigest()
 
 
+def address_of(actor_key: object) -> str:
+    """Return the `JobRecord.address` of a job that is enqueued at an actor's key."""
+    return ascii(plain_key(actor_key))
+
+
 def handle_ids(actor_key: object, job: JobRecord) -> tuple[str, str]:
     """Return the id of a job's handle, and the text by which that handle finds it, whoever holds the handle."""
     if job.key is None or job.unique_id is None:
@@ -40,18 +47,26 @@ class JobSearch(NamedTuple):
     """One caller's search for the job that a handle means.
 
     Attributes:
+        actor_key: The key at which it asks.
         ids: Where it may be stored, in the order of preference.
         secret: The `JobRecord.unique_id` that the handle may have brought.
         keys: The stored idempotency keys whose jobs the caller may find. None for a full member, who finds all.
     """
 
+    actor_key: object
     ids: list[str]
     secret: str
     keys: list[str] | None
 
     def allows(self, job: JobRecord) -> bool:
         """Return whether the caller may find one of the jobs that have those ids."""
-        return job.key is None or self.keys is None or job.key in self.keys or job.unique_id == self.secret
+        if self.keys is None:
+            return True
+        is_at_key = job.id == self.actor_key if job.address is None else job.address == address_of(self.actor_key)
+        has_secret = job.key is None or job.unique_id == self.secret
+        if job.address is None and has_secret:
+            return True
+        return is_at_key and (has_secret or job.key in self.keys)
 
     def choose(self, jobs: Sequence[JobRecord], id: str) -> JobRecord | None:
         """Return the job that is meant by the handle's `id`."""
@@ -74,4 +89,4 @@ def search_for(actor_key: object, id: str, prefixes: Sequence[str | None]) -> Jo
     named = [one for one in (id, id[:-_ID_DIGITS], actor_key) if isinstance(one, str) and is_job_id(one)]
     is_random = id == actor_key and is_job_id(id) and not id.startswith(KEYED_PREFIX)
     derived = [] if is_random else [derived_id(actor_key, key) for key in keys]
-    return JobSearch(list(dict.fromkeys(derived + named)), id[-_ID_DIGITS:], None if is_member else keys)
+    return JobSearch(actor_key, list(dict.fromkeys(derived + named)), id[-_ID_DIGITS:], None if is_member else keys)

@@ -9,8 +9,10 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, Protocol
 
+from ....actors.job_target import OWNER_KEYWORD, is_job_class
 from ....actors.messages import TIMEOUT_MAX, Message
 from ....actors.run_operations import split_operation
+from ...durable.workflows.history.keys import FOR_HTTP_USER
 from ...flow.time_quota import TimeQuota
 from ...links.calls import OutstandingCall
 from ...routing.router import Router
@@ -47,6 +49,8 @@ class Invocation:
             self._read_preferences(headers["prefer"])
         if body is None:
             return
+        if is_job_class(self.cls):  # Otherwise a client's node would take the user's key for the id of a new job.
+            self.kwargs = {**self.kwargs, OWNER_KEYWORD: FOR_HTTP_USER}
         if once := headers.get("idempotency-key"):
             # Scoped by user, so that nobody can fetch another user's stored reply.
             self.idempotency_key = f"http {hashlib.sha256(ascii((user, once)).encode()).hexdigest()}"

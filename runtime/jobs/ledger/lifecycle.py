@@ -75,6 +75,7 @@ class JobLifecycle:
         job.caller = new.caller
         job.source = new.source
         job.definition = new.definition
+        job.address = new.address
         if new.key is not None:
             job.key = new.key
             job.digest = new.digest

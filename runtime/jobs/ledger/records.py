@@ -48,6 +48,7 @@ class NewJob(NamedTuple):
     parent: Sequence[Any] | None = None
     source: Sequence[str] | None = None
     definition: str | None = None
+    address: str | None = None
 
 
 @dataclass(slots=True, eq=False)
@@ -89,6 +90,7 @@ class JobRecord:
         emitted: The token of the attempt whose items are the latest events, and how many of them are saved.
         starts: For a task queue, the number of its attempts, and the tokens of the first and the latest one. Django
             shows a token as the start while an attempt runs, and that time must not change afterwards.
+        address: The text of the actor's key at which it was enqueued, unless that is its id; see `jobs.lookup`.
     """
 
     id: str
@@ -126,6 +128,7 @@ class JobRecord:
     event_bytes: int = 0
     emitted: Sequence[int] | None = None
     starts: Sequence[int] = ()
+    address: str | None = None
 
     @classmethod
     def read(cls, id: str, value: bytes) -> Self:
