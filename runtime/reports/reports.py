@@ -203,7 +203,8 @@ class Reports:
             owners = {name: self.jobs.owner_of(self.jobs.oversight.class_of(name)) for name in functions}
             queues += [{"class": name, "handler": JOB_HANDLER, "node": node} for name, node in owners.items()]
         jobs = dict.fromkeys(self.jobs.oversight.unowned, False) | functions
-        return {"classes": [*dict.fromkeys([*(actor.name for actor in hosted), *jobs])], "queues": queues, "jobs": jobs}
+        classes = list(dict.fromkeys([*(actor.name for actor in hosted), *jobs]))
+        return {"classes": classes, "queues": queues, "jobs": jobs, "has_ledgers": True}
 
     @cached_property
     def observer(self) -> ClusterObserver:

@@ -12,12 +12,13 @@ import pytest
 from ringcast import Backoff, Cron, DurableActor, Every, Node, handler, job, start
 from ringcast.runtime.durable.workflows.run_queue.ended_jobs import EndedJobs
 from ringcast.runtime.http.series import node_series
-from ringcast.runtime.jobs import starter
+from ringcast.runtime.jobs import address
 from ringcast.runtime.reports import attention
 from ringcast.runtime.reports.overview import Overview, build_overview
 from ringcast.runtime.reports.rates import Load
 from ringcast.runtime.reports.run_queues import QueueActivity, queue_activity_in
 from ringcast.testing import Cluster, cluster, simulated
+from tests.simulation.jobs.operating import queue_node
 from tests.unit.runtime.reports.office import overview, report
 
 ERRORS = {"down": ConnectionError, "wrong": ValueError}
@@ -138,7 +139,8 @@ async def test_each_cause_has_one_finding_for_all_nodes_and_handlers() -> None:
     async with cluster(3) as c:
         await enqueue(c, export, 0, "down", times=12)
         await enqueue(c, export, 0, "wrong", times=3)
-        await start(c.ref(Shop, 1).ship, "down")
+        key = next(key for key in range(100) if c.owner(c.ref(Shop, key)) is not queue_node(c, export))
+        await start(c.ref(Shop, key).ship, "down")
         await asyncio.sleep(10)
         found = await overview(c.node(0))
         assert findings(found) == [
@@ -151,17 +153,18 @@ async def test_each_cause_has_one_finding_for_all_nodes_and_handlers() -> None:
         assert "`ringcast runs retry --error '^builtins:ConnectionError:' --dead-lettered`" in str(found["causes"])
 
         # Scripts get a finding for each node.
+        owners = {queue_node(c, export).id, c.owner(c.ref(Shop, key)).id}
         failed = [one for one in found["attention"] if one["rule"] == "failed_runs"]
         of_nodes = [one for one in found["attention"] if one not in failed]
         assert failed == found["causes"]["attention"]
-        assert {(one["rule"], one["node"]) for one in of_nodes} == {("put_aside", node.id) for node in c.nodes}
+        assert {(one["rule"], one["node"]) for one in of_nodes} == {("put_aside", node) for node in owners}
 
         # `ringcast status` keeps the total, as a single finding.
         members = c.node(0).node._instance.reports.member_rows()
         reports = {node.id: await report(node) for node in c.nodes}
         answers = [(member, Load(reports[member["id"]], reports[member["id"]])) for member in members]
         [total] = [one for one in attention.of_cluster(answers, True) if one["rule"] == "put_aside"]
-        assert total["what"] == "3 nodes have put aside 16 runs (dead-lettered or blocked)"
+        assert total["what"] == "2 nodes have put aside 16 runs (dead-lettered or blocked)"
         assert "ringcast state" not in total["detail"]
 
 
@@ -225,7 +228,7 @@ async def test_a_refused_job_is_a_finding_of_its_queue(monkeypatch: pytest.Monke
     def is_delay(seconds: object) -> bool:
         return False
 
-    monkeypatch.setattr(starter, "is_delay", is_delay)  # The receiver now rejects the message's arguments.
+    monkeypatch.setattr(address, "is_delay", is_delay)  # The receiver now rejects the message's arguments.
     async with cluster(2) as c:
         for key in range(4):
             await c.ref(Shop, key).order()
@@ -251,7 +254,7 @@ async def test_a_schedule_has_its_next_time_after_a_move_and_a_tick(
     async with cluster(2) as c:
         await asyncio.sleep(5)
         first = await next_time()
-        await c.leave(c.owner(c.ref(cleanup.actor_class, "schedule")))
+        await c.leave(queue_node(c, cleanup))
         await asyncio.sleep(5)
         assert await next_time() == first
         await c.skip(first - time.time() - 10)

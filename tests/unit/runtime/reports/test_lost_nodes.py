@@ -34,7 +34,7 @@ async def node_that_runs_it(c: Cluster) -> ClusterNode:
 
 
 async def count_running(node: Any) -> int:
-    return int(node._parts.workers.job_line.running)
+    return len(node._host.job_attempts)
 
 
 async def replace_its_node(c: Cluster, how: str, after: float) -> None:
