@@ -195,9 +195,9 @@ const TABLES = {
     columns: [
       text("handler", "name", (name, queue) => [code(name), queue.paused && [" ", state("paused")]]),
       number("limit", "limit"),
-      number("running", "running", (n, queue) => [count(n), queue.waiting_for_device && ` + ${count(queue.waiting_for_device)} waiting`]),
+      number("running", "running"),
       number("blocked", "blocked", trouble),
-      number("queued", "queued"),
+      number("queued", "queued", (n, queue) => [count(n), queue.waiting_for_device > 0 && " for a device"]),
       number("oldest wait", "oldest_wait_seconds", (wait, queue) => queue.queued ? duration(wait) : "–"),
       number("retrying", "retrying", trouble),
       number("failed", "failed", (n, queue) => [trouble(n), queue.refused && flagged(` + ${count(queue.refused)} refused`, true)]),

@@ -4,7 +4,6 @@ Jobs are in the order of their stamps, the newest first. So a job moves to the f
 when it starts, and a listing that is under way does not meet it again.
 """
 
-import ast
 import contextlib
 import heapq
 import math
@@ -91,10 +90,9 @@ def matches(selector: RunSelector, job: FoundJob, *, is_loose: bool = False) -> 
 def _groups_shown_as(text: str) -> list[object]:
     """Return the values of ``group_by`` that an operator may mean. A record has only the digest of its own."""
     groups: list[object] = [text]
-    for parse in (ast.literal_eval, UUID):
-        with contextlib.suppress(ValueError, SyntaxError, TypeError, MemoryError, RecursionError):
-            if str(group := parse(text)) == text and isinstance(group, int | bytes | tuple | UUID):
-                groups.append(group)
+    for parse in (int, UUID):
+        with contextlib.suppress(ValueError):
+            groups.append(parse(text))
     return groups
 
 

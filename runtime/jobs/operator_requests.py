@@ -181,16 +181,19 @@ class JobRequests:
 
     # ---- changing ----
 
+    async def _ask(self, method: rpc.LedgerMethod, *args: Any) -> Any:
+        if self._service.owner_of(self.actor_class) is None:
+            what = f"no node hosts {self.name}, so its jobs cannot be changed; start a node that can run them"
+            raise CallError(what, certainty=NOT_SENT)
+        return await self._service.ask(self.actor_class, method, *args)
+
     async def change(self, jobs: Sequence[FoundJob], change: JobChange) -> list[bool]:
         """Change jobs, and return for each whether that was done. One that has moved on since it was read is left."""
         if not jobs:
             return []
-        if self._service.owner_of(self.actor_class) is None:
-            what = f"no node hosts {self.name}, so its jobs cannot be changed; start a node that can run them"
-            raise CallError(what, certainty=NOT_SENT)
         ids = [job.record.id for job in jobs]
         seen = [(job.record.stamp, job.grant is not None) for job in jobs]
-        return list(map(bool, await self._service.ask(self.actor_class, rpc.CHANGE_JOBS, ids, change, seen)))
+        return list(map(bool, await self._ask(rpc.CHANGE_JOBS, ids, change, seen)))
 
     async def act(self, request: Mapping[str, Any], *, is_retry: bool) -> Answer:
         """See `OperatorRequests.act`."""
@@ -201,7 +204,7 @@ class JobRequests:
                 why_not = "the run has just changed; see `ringcast runs show`"
         else:
             change = "force" if request.get("force") else "cancel"
-            [is_changed] = await self._service.ask(self.actor_class, rpc.CHANGE_JOBS, [job.record.id], change)
+            [is_changed] = await self._ask(rpc.CHANGE_JOBS, [job.record.id], change)
             why_not = None if is_changed else _why_not_cancelled(job)
         if why_not is not None:
             raise CallError(f"{display(self.name, job.record.id)}: {why_not}", certainty=NOT_SENT)
@@ -240,7 +243,7 @@ class JobRequests:
 
     async def set_paused(self, *, is_paused: bool) -> Answer:
         """Pause or resume the function's queue, and return its counts."""
-        await self._service.ask(self.actor_class, rpc.PAUSE_JOBS, is_paused)
+        await self._ask(rpc.PAUSE_JOBS, is_paused)
         head = await self.listing.head()
         return {"paused": head.is_paused, "running": len(head.grants()), "queued": head.waiting_times.total}
 
@@ -249,11 +252,11 @@ class JobRequests:
         if not is_job_id(key):
             return False, ""
         name = display(self.name, key)
-        states, _ = await self._service.ask(self.actor_class, rpc.LOOK_UP_JOBS, [key])
+        states, _ = await self._ask(rpc.LOOK_UP_JOBS, [key])
         source = FoundJob.of(states[0]).record.source if states else None
         if source and await self._service.store.find_items(source[0], [source[1]]):  # It could come again.
             return False, f"{name}: the message that enqueues it is still stored, and nothing was erased; try again"
-        [is_erased] = await self._service.ask(self.actor_class, rpc.CHANGE_JOBS, [key], "erase")
+        [is_erased] = await self._ask(rpc.CHANGE_JOBS, [key], "erase")
         return bool(states or is_erased), ""
 
 
@@ -265,7 +268,8 @@ def _parents(job: FoundJob) -> list[str]:
 def _why_not_retried(job: FoundJob, step: str | None) -> str | None:
     record = job.record
     if record.status not in ENDED:
-        return f"the run is {job.status}, and only a failed one can be retried"
+        advice = "; to make its next attempt now, add --status waiting" if record.listed_in is JobList.RETRYING else ""
+        return f"the run is {job.status}; only one that has failed or ended can be retried{advice}"
     if step not in (None, STEP_NAME):
         return f"the run has no step {step!r:.100}; a job has only {STEP_NAME!r}"
     if step is None and record.status != FAILED:

@@ -14,10 +14,9 @@ import pytest
 from ringcast import DurableActor, Node, NodeConfig, RingcastError, handler, start, using
 from ringcast.runtime.cli.inquiry import Inquiry
 from ringcast.runtime.durable.access.node_store import NodeStore
-from ringcast.runtime.reports import class_batches
 from ringcast.runtime.node.control import framed, opened
 from ringcast.runtime.node.host_lists import with_own_hosts, with_shared_hosts
-from ringcast.runtime.reports import run_search
+from ringcast.runtime.reports import class_batches, run_search
 from ringcast.runtime.reports.names import full_name
 from ringcast.runtime.reports.observer import ClusterObserver
 from ringcast.security.trust import Trust
@@ -112,7 +111,7 @@ async def test_a_listing_reads_each_index_once_and_only_the_runs_that_it_shows(
         reads.clear()
         await runs(node, "list", "--limit", 9)
         counts.append((reads.count("items"), reads.count("find_items")))
-    assert min(counts) == (CLASSES, 10)
+    assert min(counts) == (CLASSES + 1, 10)  # One read finds the ledgers of jobs.
 
 
 def test_an_error_suggests_a_few_of_many_classes() -> None:
