@@ -295,7 +295,7 @@ def takes_nothing(): ...
 
 BLOCKED = """
 result = write.enqueue("unblocked")
-while result.id not in runs("list", "--status", "blocked", "--json"):
+while not connection.cursor().execute("SELECT FROM ringcast.ringcast_item WHERE key LIKE 'lb%'").rowcount:
     time.sleep(0.1)
 result.refresh()
 assert (result.status, result.attempts, result.errors) == ("READY", 0, []), result

@@ -355,6 +355,7 @@ class PatientCall:
         return is_job and self._key is None and split_operation(self._message.name)[1] == "start"
 
     async def _has_job(self) -> bool:
+        """Until 0.14. A ledger ignores a repeated id, but a node of 0.12 would run the job again."""
         handler, _ = split_operation(self._message.name)
         return await getattr(self._ref, operation_name(handler, "status"))(self._ref._key) is not None
 

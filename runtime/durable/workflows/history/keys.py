@@ -38,9 +38,6 @@ EVENTS = "e"
 EXPIRIES = "!x"
 """The prefix of the index entries that sort archived runs by their expiry."""
 
-RETRYING = "!t"
-"""The prefix of the second entries of retrying jobs."""
-
 FOR_HTTP_USER = "\0http "
 """The gateway puts this before a run's id when it asks for an HTTP user. A gateway that runs on a client has no other
 way to say that the client's own idempotency keys must not be searched."""

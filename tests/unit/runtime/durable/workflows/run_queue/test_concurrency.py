@@ -26,6 +26,7 @@ from ringcast import (
     using,
 )
 from ringcast.actors.actor import actor_type
+from ringcast.runtime.transport import rpc
 from ringcast.testing import Quality, cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
 from tests.simulation.jobs.operating import counts, deploy, retry, stored_entries
@@ -403,3 +404,11 @@ async def test_a_slot_whose_actor_cannot_start_is_reported_as_blocked() -> None:
         broken.clear()
         await c.until(lambda: "+b" in events, 90, "the second run")
         assert await blocked() == 0
+
+
+@simulated
+async def test_a_start_is_understood_as_the_release_before_repeats_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with cluster(2) as c:
+        monkeypatch.setattr(rpc, "START_QUEUED_RUN", rpc.RpcMethod("restart_job"))
+        for name in "abcd":
+            assert await c.ref(Export, name).build(name) == name
