@@ -9,6 +9,7 @@ Wagtail 7.0 and 7.2 pin backports before 0.12, which have other names and fields
 from __future__ import annotations
 
 import dataclasses
+import functools
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
@@ -85,11 +86,15 @@ if _PACKAGE == "django.tasks" and _has_old_backport(before=(0, 10)):
     BaseTaskBackend = _BesideOldBackport
 
 
+@functools.cache
+def _field_names(cls: Any, *, init: bool) -> tuple[str, ...]:
+    return tuple(field.name for field in dataclasses.fields(cls) if field.init == init)
+
+
 def instance_of(cls: Any, **values: object) -> Any:
     """Make a ``Task`` or a ``TaskResult`` from those of the values for which this version has a field."""
-    fields = [field for field in dataclasses.fields(cls) if field.name in values]
-    instance = cls(**{field.name: values[field.name] for field in fields if field.init})
-    for field in fields:
-        if not field.init:
-            object.__setattr__(instance, field.name, values[field.name])  # as Django's own backends do
+    instance = cls(**{name: values[name] for name in _field_names(cls, init=True) if name in values})
+    for name in _field_names(cls, init=False):
+        if name in values:
+            object.__setattr__(instance, name, values[name])  # as Django's own backends do
     return instance

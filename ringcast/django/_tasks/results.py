@@ -27,7 +27,7 @@ _STATUSES = {
 
 def through_json(value: object) -> Any:
     """Return a value as it comes back from JSON. Raise `TypeError` if Django does not allow it for tasks."""
-    return json.loads(json.dumps(normalize_json(value)))
+    return None if value is None else json.loads(json.dumps(normalize_json(value)))
 
 
 def stored_task(backend: Any, queue: str, call: TaskCall) -> Any:

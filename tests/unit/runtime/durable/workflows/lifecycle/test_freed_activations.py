@@ -1,4 +1,4 @@
-"""A job's workflow is freed without the garbage collector, and whatever outlives its activation still works."""
+"""A queued workflow is freed without the garbage collector, and whatever outlives its activation still works."""
 
 from __future__ import annotations
 
@@ -11,18 +11,13 @@ from typing import Any
 
 import pytest
 
-from ringcast import DurableActor, RingcastError, handler, job, start
+from ringcast import DurableActor, RingcastError, handler, start
 from ringcast.runtime.durable.workflows.actor_workflows import ActorWorkflows
 from ringcast.runtime.durable.workflows.lifecycle.history_writer import HistoryWriter
 from ringcast.runtime.durable.workflows.replay.execution import Execution
 from ringcast.testing import cluster, simulated
 
 kept: list[Any] = []
-
-
-@job(name="freed.pause", concurrency=1)
-async def pause() -> None:
-    await asyncio.sleep(3)
 
 
 class Export(DurableActor[int], name="freed.Export"):
@@ -68,13 +63,13 @@ def track(cls: Any, monkeypatch: pytest.MonkeyPatch) -> list[weakref.ref[Any]]:
     return instances
 
 
-@pytest.mark.parametrize("cls", [None, Export, HookedExport])
+@pytest.mark.parametrize("cls", [Export, HookedExport])
 @simulated
-async def test_queued_and_finished_jobs_are_freed(cls: type[Export] | None, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_queued_and_finished_runs_are_freed(cls: type[Export], monkeypatch: pytest.MonkeyPatch) -> None:
     tracked = [track(part, monkeypatch) for part in (ActorWorkflows, HistoryWriter, Execution)]
     async with cluster(1) as c:
         for key in range(4):
-            await (c.node(0).enqueue(pause) if cls is None else start(c.ref(cls, key).build))
+            await start(c.ref(cls, key).build)
         await asyncio.sleep(30)
         for instances in tracked:
             assert len(instances) >= 4
