@@ -193,6 +193,7 @@ class Handoff:
         """Close all partitions without a hand-off, because this incarnation has ended."""
         for share in self.shares.values():  # clear in place: other objects hold references
             share.open = share.opening = share.draining = 0
+            share.handed_over_in = -1
         self._me = self._view = None
         self._reports.clear()
         self._seen.clear()
@@ -297,7 +298,12 @@ class Handoff:
     def _open(self) -> list[HandoffEffect]:
         """Open the OPENING partitions that no other member holds any more."""
         # A member that has not reported may hold anything. Until the last report, none costs a look at all classes.
-        if self._view is None or self._unreported or not any(share.opening for share in self.shares.values()):
+        if self._view is None or self._unreported:
+            return []
+        if not self._holding:  # A ledger waits for this beside nodes of 0.12. Until 0.14.
+            for share in self.shares.values():
+                share.handed_over_in = self._view.number
+        if not any(share.opening for share in self.shares.values()):
             return []
         clear = _ALL & ~self._waiting()
         effects: list[HandoffEffect] = []

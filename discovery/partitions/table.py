@@ -50,9 +50,10 @@ class Share:
         pinned: Bitmask of the partitions with an activation that is not counted, because its key is pinned; see `pins`.
         pins_known_in: The number of the last view whose members all know those pins. Under a later view the partitions
             count as held. The event loop sets a bit before it takes the activation off the count.
+        handed_over_in: The number of the last view under which no other member was draining any partition, or -1.
     """
 
-    __slots__ = ("draining", "number", "open", "opening", "pinned", "pins_known_in", "running")
+    __slots__ = ("draining", "handed_over_in", "number", "open", "opening", "pinned", "pins_known_in", "running")
 
     def __init__(self) -> None:
         """Start with all partitions REMOTE."""
@@ -62,6 +63,7 @@ class Share:
         self.number = 0
         self.pinned = 0
         self.pins_known_in = 0
+        self.handed_over_in = -1
         self.running = [0] * PARTITIONS
 
     # On the actor event loop

@@ -29,13 +29,14 @@ from ringcast.errors import StoreError
 
 from ...actors.actor import ActorType
 from ...actors.ref import is_spawned
+from ...discovery.partitions.groups import RUN_QUEUE_GROUP
 from ..flow.slices import UPDATE, SlicedWork, run_to_end
 from .access import scan
 from .reminders.alarms import LOOKAHEAD
 from .reminders.clock_mark import ClockMark
 from .retention.time_to_live import TimeToLive
 from .rows.row_items import AFTER_FAILED, AFTER_PARKED, AT_ONCE, ONLY_FAILED, PARKED
-from .rows.row_names import actor_of_row
+from .rows.row_names import actor_of_row, row_id
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -96,7 +97,9 @@ class Poll:
         retention: Retention,
         orphans: Orphans,
         on_poll: Callable[[], None],
+        on_old_job_row: Callable[[str, str], None],
     ) -> None:
+        self._on_old_job_row = on_old_job_row
         self._on_poll = on_poll
         self._host = host
         self._store = store
@@ -252,8 +255,11 @@ class Poll:
 
         classes = self._host.classes
         actor_class = classes.of(actor_type)
-        if actor_class.is_job:
-            return  # The row is from before the function had a ledger, which imports it.
+        if actor_class.is_job:  # The row is from before the function had a ledger.
+            self._on_old_job_row(class_name, row_id(class_name, key))
+            return
+        if class_name == RUN_QUEUE_GROUP:
+            self._on_old_job_row(key[0], row_id(class_name, key))
         cell = actor_class.cells.get(key)
         if cell is None:
             # Dead-lettered runs keep a row due, but wait for an operator. Only the actor's other work counts.

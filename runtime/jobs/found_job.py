@@ -9,6 +9,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, CodecError, R
 
 from ...actors.run_handle import DELIVERY_IS_SLOWED, ID_MAX, RunStatus
 from ..activation.messages.idempotency import IdempotentCall
+from ..durable.rows.row_names import row_id
 from ..durable.turn.stored_errors import mark_final, rebuild_error
 from ..durable.workflows.handles.lookup import key_prefix_of
 from ..durable.workflows.history.keys import FOR_HTTP_USER
@@ -89,8 +90,15 @@ class JobFinder:
             what = f"{self.cell.name} cannot reach the ledger of its function: {error.args[0]}"
             raise self.cell.error(Unreachable, self._call.message, what, MAYBE_EXECUTED) from None
 
+    @property
+    def _old_row(self) -> str:
+        """The row in which an earlier release has kept the jobs at this key. A ledger migrates it if asked for it."""
+        return row_id(self.function.stored_name, self.cell.key)
+
     async def enqueue(self, new: NewJob) -> FoundJob:
         """Save a job unless its id has one, and return the job that has the id."""
+        if new.key is not None and new.id != self.cell.key:
+            await self._ask(rpc.LOOK_UP_JOBS, [self._old_row])
         [state] = await self._ask(rpc.ENQUEUE_JOBS, [tuple(new)])
         return FoundJob.of(state)
 
@@ -104,7 +112,8 @@ class JobFinder:
         if not isinstance(id, str) or len(id.removeprefix(FOR_HTTP_USER)) > ID_MAX:
             return None
         search = search_for(self.cell.key, id, self._own_prefixes())
-        states, self._has_backlog = await self._ask(rpc.LOOK_UP_JOBS, search.ids)
+        ids = search.ids if self.cell.key in search.ids else [*search.ids, self._old_row]
+        states, self._has_backlog = await self._ask(rpc.LOOK_UP_JOBS, ids)
         now = self.cell.host.wall_clock.earliest()
         found = {job.record: job for job in map(FoundJob.of, states) if not job.record.has_expired(now)}
         chosen = search.choose(list(found), id)

@@ -15,6 +15,7 @@ from ...actors.actor import actor_type
 from ...actors.job_target import JOB_HANDLER, is_job_class
 from ...actors.naming import travels_by_value
 from ...discovery.partitions.ring import key_hash, partition_of
+from ...discovery.window import THIS_RELEASE, release_of
 from ..activation.placement.class_names import stored_name
 from ..flow.wakeup import Signal
 from ..node.services import Service
@@ -26,6 +27,8 @@ from .ledger.exchanges import JobOffer
 from .ledger.keys import HEAD, ledger_row
 from .ledger.owner import WATCH_SECONDS, JobLedger
 from .ledger.records import CANCELLED, FAILED, JobRecord
+from .migration.ledger_migration import has_old_rows
+from .migration.old_queue import OldJobQueue
 from .oversight import JobOversight
 from .runner import JobRunner
 
@@ -87,6 +90,7 @@ class JobService(Service):
         host.workers.job_line.on_pause_changed = self._wake_runners
         host.wall_clock.listen(self._on_clock_jump)
         durable.on_store_open = self.search_soon
+        durable.on_old_job_row = self._expect_old_row
         durable.enqueuing.on_sent_jobs = self.expect_sent
         for method, answer in (
             (rpc.EXCHANGE_JOBS, JobLedger.exchange),
@@ -99,6 +103,7 @@ class JobService(Service):
         ):
             node_calls.serve(method, partial(self._answer, answer))
         node_calls.serve(rpc.OFFER_TO_RUNNER, self._answer_offer)
+        node_calls.serve(rpc.REMOVE_JOB_QUEUE, lambda name: OldJobQueue(host, self.store, name).remove_here())
 
     # ---- functions ----
 
@@ -135,12 +140,15 @@ class JobService(Service):
         host = self.host
         name = stored_name(actor_class.actor) if actor_class.is_here else actor_class.name
         owners = host.classes.owners(actor_class)
-        if owners:
+        if owners and host.classes.has_ledger(actor_class):
             return owners[partition_of(key_hash(name, OWNER_KEY))]
+        if newer := [node for node in owners if release_of(host.members[node]) >= THIS_RELEASE]:
+            return min(newer)  # Hosts of 0.12 have keys too, but can have no ledger. Until 0.14.
         # The last hosts are leaving, and still have results to save. The oldest of them keeps the ledger.
         if actor_class.is_here and actor_class.actor.by_value:
             return host.node_id if self.is_leaving and name in self.runners else None
-        leaving = (member.id for member in host.members.values() if member.leaving and name in member.hosts)
+        hosts = (one for one in host.members.values() if name in one.hosts and release_of(one) >= THIS_RELEASE)
+        leaving = (member.id for member in hosts if member.leaving)
         return next(leaving, host.node_id if name in self.runners and self.runners[name].attempts else None)
 
     async def ask_once(self, actor_class: HostedClass, method: rpc.LedgerMethod, args: list[Any]) -> Any:
@@ -260,7 +268,17 @@ class JobService(Service):
         await self.ask_once(actor_class, rpc.ENQUEUE_JOBS, [[]])
 
     async def _has_stored_jobs(self, name: str) -> bool:
-        return bool(await self.store.find_items(ledger_row(name), [HEAD]))
+        return bool(await self.store.find_items(ledger_row(name), [HEAD])) or await has_old_rows(self.store, name)
+
+    def _expect_old_row(self, name: str, row: str) -> None:
+        """Have a due row of an earlier release migrated, if it is that of a function whose ledger belongs here."""
+        if name not in defined_jobs or self.host.is_leaving:
+            return
+        actor_class = self.class_named(name)
+        if actor_class.is_job and self.owner_of(actor_class) == self.host.node_id:
+            ledger = self._open(self.function(actor_class), is_latest=False)
+            if ledger.is_loaded:
+                ledger.migration.expect(row)
 
     # ---- runners ----
 

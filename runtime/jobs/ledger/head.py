@@ -106,6 +106,10 @@ class LedgerHead:
         scheduled_job: The id of the latest scheduled job.
         causes: For the lists of retrying and of failed jobs, by the class of the exception: the number of jobs, and the
             stamp since which there have been any.
+        old_rows: The rows of an earlier release that jobs are moving from or to; see `migration.row_transfer`.
+        has_old_pause: Whether the function's former queue was paused at the last look.
+        old_ids_until: The Unix time until which such rows may have jobs that no search finds.
+        has_aliases: Whether it has had an item `keys.ALIAS`.
     """
 
     stamp: int = 0
@@ -122,6 +126,10 @@ class LedgerHead:
     schedule: list[Any] | None = None
     scheduled_job: str | None = None
     causes: dict[str, dict[str, list[int]]] = field(default_factory=dict[str, dict[str, list[int]]])
+    old_rows: dict[str, int] = field(default_factory=dict[str, int])
+    has_old_pause: bool = False
+    old_ids_until: float = 0.0
+    has_aliases: bool = False
 
     @classmethod
     def read(cls, value: bytes | None) -> Self:
@@ -154,6 +162,10 @@ class LedgerHead:
                 self.schedule,
                 self.scheduled_job,
                 self.causes,
+                self.old_rows,
+                self.has_old_pause,
+                self.old_ids_until,
+                self.has_aliases,
             )
         )
 

@@ -62,13 +62,21 @@ class JobHolders:
         self._head = jobs.head
         self._items = jobs.items
         self._held_groups = Counter(jobs.items[id].group for id in self.grants)
+        self._old_groups = Counter[str]()
+        self._old_jobs = 0.0
+
+    def set_old_jobs(self, groups: Counter[str], *, is_unknown: bool) -> None:
+        """Count the jobs that run on nodes of 0.12 towards the limits, by their groups. Until 0.14."""
+        self._held_groups = self._held_groups - self._old_groups + groups
+        self._old_groups = groups
+        self._old_jobs = math.inf if is_unknown else groups.total()
 
     @property
     def free_slots(self) -> int:
         """How many more jobs the limit allows, up to what one request can get."""
-        if self._head.is_paused:
+        if self._head.is_paused or self._old_jobs == math.inf:
             return 0
-        return int(max(min(self._jobs.function.limit - len(self.grants), PAGE), 0))
+        return int(max(min(self._jobs.function.limit - len(self.grants) - self._old_jobs, PAGE), 0))
 
     # ---- reports ----
 

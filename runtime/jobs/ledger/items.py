@@ -1,11 +1,11 @@
 """`LedgerItems`: reads the items of a ledger's row, and collects the changes for its next write."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from itertools import batched
 from typing import TYPE_CHECKING
 
 from .head import LedgerHead
-from .keys import CALL, HEAD, OUTCOME, RECORD, events_key, ledger_row
+from .keys import ALIAS, CALL, HEAD, OUTCOME, RECORD, events_key, ledger_row
 from .records import INLINE_BYTES, QUEUED, JobRecord
 
 if TYPE_CHECKING:
@@ -46,6 +46,19 @@ class LedgerItems:
         if key in self.changes:
             return self.changes[key]
         return (await self._store.find_items(self.row, [key])).get(key)
+
+    async def stored(self, keys: Iterable[str]) -> dict[str, bytes]:
+        """Return the saved items that have some keys."""
+        found: dict[str, bytes] = {}
+        for page in batched(keys, PAGE, strict=False):
+            found |= await self._store.find_items(self.row, page)
+        return found
+
+    async def with_aliased(self, ids: Sequence[str]) -> list[str]:
+        """Return some ids, and those that they are aliases of. Load the records of the latter."""
+        aliased = [id.decode() for id in (await self.stored(ALIAS + id for id in ids)).values()]
+        await self.load(aliased)
+        return [*ids, *(id for id in aliased if id not in ids)]
 
     async def stored_range(self, prefix: str, after: str, most: float) -> list[tuple[str, bytes]]:
         """Return up to `most` saved items whose keys begin with `prefix` and follow `after`."""
@@ -113,6 +126,8 @@ class LedgerItems:
         self.set_outcome(job, None, None)
         self.changes.update(dict.fromkeys(events_key(job.id, page) for page in range(job.pages)))
         self.changes[RECORD + job.id] = None
+        if job.address is not None and job.unique_id is not None:
+            self.changes[f"{ALIAS}{job.unique_id}"] = None
         self._records.pop(job.id, None)
         self._changed.pop(job.id, None)
 

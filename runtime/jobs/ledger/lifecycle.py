@@ -62,7 +62,7 @@ class JobLifecycle:
         if job is None:
             job = self._create(new)
         if new.parent is not None and job.status not in ENDED:
-            self._add_parent(job, new.parent)
+            self.add_parent(job, new.parent)
         return job
 
     def _has_freed_its_key(self, job: JobRecord, new: NewJob) -> bool:
@@ -88,7 +88,8 @@ class JobLifecycle:
             self.enter(job, QUEUED)
         return job
 
-    def _add_parent(self, job: JobRecord, parent: Sequence[Any]) -> None:
+    def add_parent(self, job: JobRecord, parent: Sequence[Any]) -> None:
+        """Remember a step that waits for a job."""
         if list(parent) not in map(list, job.parents):
             job.parents = [*job.parents, parent]
             self.items.save(job)

@@ -10,6 +10,7 @@ import math
 import os
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from ringcast._timing.clock import monotonic
@@ -18,6 +19,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, RingcastError,
 
 from ...flow.wakeup import Signal
 from ...stores import Write, enqueued_items
+from ..migration.ledger_migration import LedgerMigration
 from .directory import DIRECTORY, missing_entry
 from .exchanges import ExchangeReply, JobExchange, JobOffer
 from .expiry import JobExpiry
@@ -76,13 +78,14 @@ class JobLedger:
 
     Attributes:
         function: The latest definition of the function.
-        is_loaded: Whether the attributes `jobs`, `holders` and `schedule` exist.
+        is_loaded: Whether the attributes `jobs`, `holders`, `schedule` and `migration` exist.
         is_closed: Whether it has failed or moved. Its memory may then be ahead of the store.
     """
 
     jobs: JobLifecycle
     holders: JobHolders
     schedule: JobSchedule
+    migration: LedgerMigration
     _expiry: JobExpiry
     _sent: SentJobs
     _outgoing: OutgoingDeliveries
@@ -137,7 +140,8 @@ class JobLedger:
         """Return the `JobState` of each id that has a job, even an expired one, and whether sent jobs are backed up."""
 
         async def stage() -> tuple[list[tuple[Any, ...]], bool]:
-            return [self._state_of(job) for job in map(self._items.get, ids) if job], self._sent.has_backlog
+            meant = await self._items.with_aliased(ids) if self._head.has_aliases else ids
+            return [self._state_of(job) for job in map(self._items.get, meant) if job], self._sent.has_backlog
 
         return await self._request(ids, stage)
 
@@ -199,6 +203,8 @@ class JobLedger:
     def surroundings_changed(self) -> None:
         """Look at the view and the code again."""
         self._has_new_surroundings = True
+        if self.is_loaded:
+            self.migration.view_changed()
         self._wake()
 
     def clock_changed(self) -> None:
@@ -213,6 +219,7 @@ class JobLedger:
             self._task.cancel()
         if self.is_loaded:
             self._outgoing.close()
+            self.migration.close()
         for answer in [request.answer for request in self._requests] + [answer for _, answer in self._exchanges]:
             if not answer.done():
                 answer.set_exception(self._refusal(cause))
@@ -282,15 +289,19 @@ class JobLedger:
         """The Unix time at which it has work without a request."""
         if not self.is_loaded:
             return math.inf
-        scheduled = math.inf if self._host.is_leaving else self.schedule.due
-        return min(self._head.next_timer, scheduled, self.holders.next_change)
+        scheduled = self.schedule.due if self._may_tick else math.inf
+        return min(self._head.next_timer, scheduled, self.holders.next_change, self.migration.next_look)
+
+    @property
+    def _may_tick(self) -> bool:
+        return not (self._host.is_leaving or self.migration.holds_schedule)
 
     @property
     def is_busy(self) -> bool:
         """Whether it has work that needs no time to pass, and no other node to return."""
         if self.is_closed:
             return False
-        if self._has_news or self._is_stepping or not self.is_loaded:
+        if self._has_news or self._is_stepping or not self.is_loaded or self.migration.is_busy:
             return True
         is_delivering = bool(self._head.outgoing) and not self._outgoing.is_stuck
         return is_delivering or self.next_due <= self._host.wall_clock.now()
@@ -349,7 +360,11 @@ class JobLedger:
         self._expiry = JobExpiry(self.jobs, service.store)
         self._sent = SentJobs(service.store, name)
         self._outgoing = OutgoingDeliveries(service, name, items, self._head, self._in_next_write)
+        parts = self.jobs, self.holders, self.schedule
+        write = partial(self._write, ())
+        self.migration = LedgerMigration(self._host, service.store, parts, write, self._request, self._wake)
         self._saved_progress = self._progress
+        await self.migration.load()
         self._sent.expect()
         # The answer that had granted a job, or the news of a cancellation, may have been lost with the former owner.
         self._to_tell = {node for node, holder in self._head.holders.items() if holder.jobs}
@@ -359,29 +374,32 @@ class JobLedger:
         """Apply all requests, and all that is due, in one write. The order is that which the parts ask for."""
         jobs = self.jobs
         requests = list(self._requests)
+        count = len(requests)
         exchanges = list(self._exchanges)
-        view = self._view
         jobs.now = self._host.wall_clock.now()
         jobs.function = self.function
+        sent = await self._sent.next_page(self.function)
+        deferred = await self._bring_old_jobs(requests, sent) if self.migration.is_active else []
         await jobs.fire_timers()
         await self._expiry.continue_if_due(self._host.wall_clock.earliest())
+        view = self._view
         if self._has_new_surroundings:
             await self._follow_surroundings(view)
 
         settled = [one for one in exchanges if await self._settle(*one, view)]
         grants = [await self.holders.grant(exchange, view) for exchange, _ in settled]
 
-        sent = await self._sent.next_page(self.function)
         await self._items.load([*(new.id for new in sent.values()), *(id for one in requests for id in one.ids)])
         for new in sent.values():
-            jobs.admit(new)
+            # A poller of 0.12 may be delivering the same message. Until 0.14.
+            jobs.admit(new._replace(source=()) if self.migration.is_beside_old_nodes else new)
         await self._review_blocked()
-        if not self._host.is_leaving:
-            await self.schedule.tick_if_due(self._host.wall_clock.latest())
+        if self._may_tick:
+            await self.schedule.tick_if_due(self._host.wall_clock.latest(), self.migration.pinned)
         answers = [await request.stage() for request in requests]
 
         await self._write(list(sent))
-        del self._requests[: len(requests)]
+        self._requests[:count] = deferred
         del self._exchanges[: len(exchanges)]
         offer_for = self.holders.offers(view)
         for (exchange, answer), granted in zip(settled, grants, strict=True):
@@ -392,12 +410,26 @@ class JobLedger:
         self._items.trim(self.holders.grants.keys() | self._head.aside.keys())
         self._has_news |= self._sent.is_due or self._blocked_after is not None
 
+    async def _bring_old_jobs(self, requests: list[_Request], sent: dict[str, NewJob]) -> list[_Request]:
+        """Migrate the jobs that a step is about. Take out what must wait for an old node, and return such requests."""
+        away = await self.migration.bring(
+            [*(new.id for new in sent.values()), *(id for one in requests for id in one.ids)]
+        )
+        for key, new in list(sent.items()):
+            if new.id in away:
+                del sent[key]
+                self._sent.postpone()
+        deferred = [one for one in requests if not away.isdisjoint(one.ids)]
+        requests[:] = [one for one in requests if away.isdisjoint(one.ids)]
+        return [one for one in deferred if not one.answer.done()]
+
     async def _follow_surroundings(self, view: View) -> None:
         self._has_new_surroundings = False
         self._offered.clear()
         self._blocked_after = JobList.BLOCKED
         await self.holders.release_lost(view)
-        self.schedule.follow_code()
+        if not self.migration.awaits_schedule:
+            self.schedule.follow_code()
 
     async def _settle(self, exchange: JobExchange, answer: asyncio.Future[Any], view: View) -> bool:
         """Apply a runner's reports, or refuse its request and return False."""

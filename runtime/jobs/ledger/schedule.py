@@ -6,6 +6,7 @@ afterwards it is a new one.
 """
 
 import math
+from collections.abc import Container
 from typing import Any
 
 from ...durable.rows.reminder_table import Reminder
@@ -38,12 +39,13 @@ class JobSchedule:
         declared = self._jobs.function.schedule
         wanted = None if declared is None else Reminder.at(_NAME, declared, self._jobs.now, _METHOD, ())
         if self.reminder is None or wanted is None or not self.reminder.is_like(wanted):
-            self._set(wanted)
+            self.set(wanted)
 
-    async def tick_if_due(self, latest: float) -> None:
+    async def tick_if_due(self, latest: float, elsewhere: Container[str]) -> None:
         """Enqueue a job if its time has come, unless the previous one has not ended.
 
         `latest` is the latest Unix time that may be right. A time that was planned while the clock was ahead is reset.
+        `elsewhere` has the ids of the jobs that are running without being in the ledger.
         """
         jobs = self._jobs
         reminder = self.reminder
@@ -51,21 +53,22 @@ class JobSchedule:
             return
         if reminder.due > jobs.now:
             if reminder.needs_restart(latest):
-                self._set(reminder.restarted(jobs.now))
+                self.set(reminder.restarted(jobs.now))
             return
-        self._set(reminder.after(jobs.now))
+        self.set(reminder.after(jobs.now))
         if reminder.is_skipped(jobs.now):
             return
         previous_id = jobs.head.scheduled_job
         if previous_id is not None:
             await jobs.items.load([previous_id])
             previous = jobs.items.get(previous_id)
-            if previous is not None and previous.status not in ENDED:
+            if previous_id in elsewhere or (previous is not None and previous.status not in ENDED):
                 what = "a scheduled job is skipped, because the previous one has not ended"
                 self._log.warning(what, job=jobs.function.stored_name, id=previous_id)
                 return
         jobs.head.scheduled_job = jobs.admit(jobs.function.scheduled_job()).id
 
-    def _set(self, reminder: Reminder | None) -> None:
+    def set(self, reminder: Reminder | None) -> None:
+        """Replace the next time."""
         self.reminder = reminder
         self._jobs.head.schedule = None if reminder is None else reminder.parts()

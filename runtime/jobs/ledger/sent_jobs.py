@@ -51,6 +51,10 @@ class SentJobs:
         is_unused = isinstance(self._messages, MemoryEnqueued) and not self._messages.was_used
         self._is_expected = self._messages is not None and not is_unused
 
+    def postpone(self) -> None:
+        """Begin no further sweep before the poller's next hint, because a message must stay for now."""
+        self._is_expected = False
+
     async def next_page(self, function: HostedFunction) -> dict[str, NewJob]:
         """Return the next jobs by the keys of their messages, the oldest first."""
         if self._messages is None or not self.is_due:
