@@ -1,12 +1,10 @@
-"""Background jobs: functions with ``@job``, built on workflows.
+"""Background jobs: functions with ``@job``. README.md has the design.
 
-Each function gets a generated durable class, whose workflow ``run`` has ``concurrency=`` and a single step. Each job
-that is enqueued is an actor of that class, and its *id* is both the actor's key and the id of its run. So jobs reuse
-the queues, listings, handles, permissions and placement of workflows. Each of those treats a job specially somewhere:
-to find those places, search for `WorkflowRun.is_job` and the functions in `actors.job_target`.
+The jobs of a function wait in its *ledger*. An *attempt* is one call of the function. It needs one of the ledger's
+*slots*, which limit the whole cluster, and for a plain function also a worker process, which `workers.jobs` manages.
 
-An *attempt* is one try of that step. It needs a *slot* of the function's queue, which limits the whole cluster, and
-for a plain function also one of the node's worker processes, which `workers.jobs` manages.
+Callers see a job as the workflow ``run`` of a generated class, at the job's id. So refs, handles, permissions and
+placement work as they do for workflows.
 
 A worker process imports only these, so they must not import the rest of the runtime:
 
@@ -17,13 +15,12 @@ A worker process imports only these, so they must not import the rest of the run
 
 On a node:
 
-* `starter` saves a message as a job's run.
-* `attempts` makes the attempts, and `child_step` lets a workflow wait for a job.
-* `failures` acts when a job has failed for good, and `failure_log` reports that to the log and to Sentry.
-* `short` runs the jobs that succeed quickly, without their actors.
-* `moves` brings a job that waits for a process to a node that has a free one.
-* `impossible_events` lets a simulation notice a wrong entry in the state tables of those two.
-* `schedules` keeps the stored schedules in line with the code.
+* `service` has the node's ledgers and runners, and `function` what its code says about a function.
+* `ledger` stores the jobs. `runner` takes them, `attempt` calls the function, and `pacing` spreads out those calls.
+* `address` is the activation at a job's id, with `address_streams`, `found_job` and `lookup`.
+* `sending` encodes calls, and `child_step` lets a workflow wait for a job.
+* `listing` reads a ledger without its owner. `operator_requests` and `oversight` serve commands and reports.
+* `failure_log` reports a job that has failed for good to the log and to Sentry.
 
 Without a node, `stored_job` reads a job on the application's own connection.
 """

@@ -13,6 +13,7 @@ import pytest
 from ringcast import Actor, Concurrency, Device, Node, NodeConfig, job, props, task
 from ringcast.runtime.reports.device_attention import of_resting_devices
 from ringcast.runtime.tasks.scheduling.device_rests import DevicePlace, DeviceRests
+from ringcast.runtime.jobs.ledger.holders import PATIENCE
 from ringcast.testing import Cluster, cluster, simulated
 
 GPU = Device("gpu")
@@ -150,7 +151,7 @@ def test_rests_grow_and_each_ends_with_one_task() -> None:
 
 @pytest.mark.parametrize("kind", ["task", "job"])
 @simulated
-async def test_a_retry_does_not_wait_for_a_device_that_an_actor_holds(kind: str) -> None:
+async def test_a_retry_does_not_keep_waiting_for_a_device_that_an_actor_holds(kind: str) -> None:
     async with cluster(0, hosts=[__name__]) as c:
         await start_machines(c, "1")
         model = await c.node(0).run(lambda node: node.spawn(props(Model), "model", on=GPU))
@@ -160,7 +161,7 @@ async def test_a_retry_does_not_wait_for_a_device_that_an_actor_holds(kind: str)
             assert await asyncio.wait_for(failures_of(c, 1, retry_on=RuntimeError, retries=1), 10) == 1
         else:
             with pytest.raises(RuntimeError, match="CUDA"):
-                await (await c.enqueue(transcribe, 0)).result(10)
+                await (await c.enqueue(transcribe, 0)).result(PATIENCE + 5)
         assert calls == [(0, "0")] * 2
 
 
