@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 from collections.abc import Callable
 from functools import partial
@@ -112,19 +111,23 @@ class Topics(OwnedService[TopicState]):
             publisher.burst_bytes = 0
             await asyncio.sleep(0)
 
-    async def pass_on(self, kept: KeptPublication, packed: bytes | None = None) -> None:
-        """Send a kept topic's message to the subscribers without ``keep=``. It is stored, so this raises nothing."""
-        name = kept.topic
+    async def pass_on(self, name: str, pack: Callable[[], bytes]) -> bool:
+        """Send a kept topic's message to the subscribers without ``keep=``. Return False if that has failed.
+
+        The message is stored, so this raises nothing.
+        """
         publisher = self.publishers.get(name)
         has_subscribers = name in self.hubs or (publisher is not None and bool(publisher.outlets))
-        if kept.is_passed_on or (publisher is not None and publisher.has_copy and not has_subscribers):
-            return
-        with contextlib.suppress(RingcastError):
-            packed = packed or self.host.codec.pack(kept.message)
+        if publisher is not None and publisher.has_copy and not has_subscribers:
+            return True
+        try:
+            packed = pack()
             if not self.try_publish(name, packed):
                 # Most kept topics have no such subscriber, and must not wait long to learn that.
                 await self.publish(name, packed, math.inf if has_subscribers else monotonic() + TIMEOUT)
-            kept.is_passed_on = True
+        except RingcastError:
+            return False
+        return True
 
     async def refuse_if_only_kept(self, name: str, deadline: float = math.inf) -> None:
         """Raise `ConfigError` if a name is in use as a kept topic, and nobody subscribes to it without ``keep=``."""
@@ -356,12 +359,11 @@ class LiveTopic[T](Topic[T]):
     async def publish(self, message: T, *, key: Any = None) -> None:
         """Send a message. In a turn of a durable actor, it is sent when the turn has been saved."""
         packed = self._pack(self._shared.host.codec, message)
-        kept = last_kept.get() and self._take_last_kept(message)
-        if kept is not None and kept.is_passed_on:
+        if last_kept.get() and self._take_last_kept(message):
             return
         turn = running_turn()
         topics = self._topics
-        if kept is None and turn is None and topics is not None and topics.try_publish(self.name, packed):
+        if turn is None and topics is not None and topics.try_publish(self.name, packed):
             return
         topics = self.connect()
         if len(packed) > (most := topics.peers.config.max_message_bytes):
@@ -374,10 +376,7 @@ class LiveTopic[T](Topic[T]):
             check_not_fenced(turn.cell)
             if turn.cell.holds(turn.envelope):  # a task that has outlived its turn has no deadline
                 deadline = turn.envelope.deadline
-        if kept is None:
-            await topics.refuse_if_only_kept(self.name, deadline)  # while a durable turn can still fail
-        else:
-            kept.is_passed_on = True
+        await topics.refuse_if_only_kept(self.name, deadline)  # while a durable turn can still fail
         if turn is not None and (transaction := open_transaction()) is not None:
             transaction.defer(partial(topics.publish, self.name, packed))
             return
@@ -397,12 +396,13 @@ class LiveTopic[T](Topic[T]):
         if method != "publish":
             raise TypeError(f"send takes the method publish of topic {self.name!r}, not {method}")
         self.connect()
-        return self._shared.ref(TopicRelay, self.name).publish, (self._storable(*args, **kwargs),)
+        return self._message_for(*args, **kwargs)
 
-    def _storable(self, message: T, *, key: Any = None) -> bytes:
+    def _message_for(self, message: T, *, key: Any = None) -> tuple[Callable[..., Any], tuple[Any, ...]]:
+        packed = self._pack(self._shared.store.codec, message)
         if (kept := self._take_last_kept(message)) is not None:
-            kept.is_passed_on = True
-        return self._pack(self._shared.store.codec, message)
+            return kept.idle_message()
+        return self._shared.ref(TopicRelay, self.name).publish, (packed,)
 
     def _pack(self, codec: Codec, message: T) -> bytes:
         if not isinstance(message, self._classes):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from ringcast import ConfigError, DurableActor, Node, Seeds
 from ringcast.runtime.shared.topics import kept_names
 from ringcast.stores import MemoryStore
 from ringcast.testing import Cluster, ClusterNode, cluster, simulated
+from tests.fake_tables import FakeTables
 from tests.unit.runtime.places import new_cluster
 
 
@@ -153,6 +155,31 @@ async def test_a_subscriber_without_keep_gets_what_a_saved_turn_has_sent() -> No
 
     async with cluster(2) as c:
         assert await c.node(0).run(scenario) == [2, 3]
+
+
+@dataclass
+class Payment:
+    cents: int
+
+
+@simulated
+async def test_a_subscriber_without_keep_gets_what_a_committed_transaction_has_sent() -> None:
+    async def scenario(node: Node) -> list[int]:
+        live = node.topic("paid", Payment)
+        kept = node.topic("paid", Payment, keep=60)
+        async with live.subscribe() as screen, kept.subscribe(cursor="books") as books:
+            for cents, topics in enumerate(([kept], [kept], [kept, live], [kept])):
+                session = FakeTables[int]()()
+                payment = Payment(cents)
+                for topic in topics:
+                    await node.send(session, topic.publish, payment)
+                await (session.commit() if cents else session.close())
+                await asyncio.sleep(5)
+            return [(await anext(inbox)).cents for inbox in [screen] * 3 + [books] * 3]
+
+    async with cluster(2) as c:
+        assert await c.node(0).run(scenario) == [1, 2, 3] * 2
+        assert logged(c, "error") == []
 
 
 @simulated
