@@ -22,6 +22,7 @@ from typing import Any
 
 from ringcast.interpreter.queue_listeners import listeners_of
 
+from .own_emit import Edits
 from .printable import without_colours
 from .redaction import letters_and_digits
 
@@ -37,6 +38,7 @@ class Verdicts:
         takers: The handlers that write it, each with the record as it has got it.
         rejecters: The handlers whose filters have rejected it.
         written: What each handler with an ``emit`` of its own was seen to write.
+        edits: What each of them was seen to change, which counts if it has written nothing.
     """
 
     def __init__(self, record: logging.LogRecord) -> None:
@@ -45,6 +47,7 @@ class Verdicts:
         self.takers: list[tuple[logging.Handler, logging.LogRecord]] = []
         self.rejecters: list[logging.Handler] = []
         self.written: dict[logging.Handler, list[str]] = {}
+        self.edits: dict[logging.Handler, Edits] = {}
         self._is_dropped = False
         self._earlier_text: str | None = None
 
@@ -95,6 +98,8 @@ class Verdicts:
                 written = without_colours(seen)
             else:
                 written = plain if _is_plain(handler) else without_colours(handler.format(copy.copy(record)))
+                if handler in self.edits:
+                    written = self.edits[handler].applied_to(written, record, handler)
             is_whole = plain in written or letters_and_digits(plain) in letters_and_digits(written)
             texts.append(plain if is_whole else written)
 

@@ -20,7 +20,7 @@ from typing import Any, Protocol
 
 from .filtering import Verdicts, is_own
 from .keeping import current_keeper, is_keeping
-from .own_emit import has_own_emit, observing_writes
+from .own_emit import Edits, has_own_emit, observing_writes
 from .reporters import handlers_of, unguarded
 
 Keep = Callable[[int, str], None]
@@ -220,7 +220,8 @@ def watch_records() -> None:
         passage.running.append(self)
         try:
             if has_own_emit(type(self)):
-                with observing_writes(self, passage.verdicts.written.setdefault(self, [])):
+                edits = passage.verdicts.edits.setdefault(self, Edits(record))
+                with observing_writes(self, passage.verdicts.written.setdefault(self, []), edits):
                     outcome = handle(self, record)
             else:
                 outcome = handle(self, record)

@@ -1,11 +1,14 @@
 """`ringcast logs` gets no more of a record than the application's handlers do, and changes nothing for them."""
 
 import contextlib
+import html
 import io
 import json
 import logging
 import logging.handlers
 import queue
+import re
+import sys
 from collections.abc import Callable, Generator
 from typing import Any
 
@@ -239,6 +242,69 @@ def test_what_a_handler_redacts_in_emit_is_not_kept(kind: Any, capsys: pytest.Ca
     assert texts == ["the password is ***", "no secret"]
     assert stream.getvalue() + capsys.readouterr().out == "the password is ***\nno secret\n"
     assert getattr(made, "stream", stream) is stream
+
+
+class Sending(logging.Handler):
+    """Has no stream, like a handler that sends its records to a service."""
+
+    def __init__(self, text_of: Callable[[logging.LogRecord], object]) -> None:
+        super().__init__()
+        self.text_of = text_of
+        self.sent: list[object] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.sent.append(self.text_of(record))
+
+
+PASSWORD = re.compile(r"hunter\d")
+
+
+def from_redacted_copy(record: logging.LogRecord) -> str:
+    return logging.makeLogRecord(vars(record) | {"args": record.args and ("***",)}).getMessage()
+
+
+@pytest.mark.parametrize("is_alone", [True, False])
+@pytest.mark.parametrize(
+    "text_of",
+    [
+        lambda record: re.sub(r"hunter\d", "[secret]", record.getMessage()),
+        lambda record: PASSWORD.sub("", json.dumps({"text": record.getMessage()})),
+        lambda record: re.sub(rb"hunter\d", b"", record.getMessage().encode()),
+        from_redacted_copy,
+    ],
+)
+def test_what_a_handler_without_a_stream_redacts_is_not_kept(text_of: Any, is_alone: bool) -> None:
+    made = Sending(text_of)
+    with kept(*([] if is_alone else [handler()]), made) as texts:
+        app.warning("the password is %s", "hunter2")
+        app.warning("no secret")
+    assert texts == ["the password is ***", "no secret"]
+    assert len(made.sent) == 2
+    assert sys.getprofile() is None
+
+
+@pytest.mark.parametrize(
+    "text_of",
+    [
+        lambda record: record.getMessage().replace("hunter2", ""),
+        lambda record: json.dumps([record.getMessage()]).encode().replace(b"hunter2", b""),
+        lambda record: [str(one).replace("hunter2", "") for one in record.args],
+    ],
+)
+def test_a_text_is_withheld_if_it_is_unknown_what_a_handler_has_replaced(text_of: Any) -> None:
+    with kept(handler(), Sending(text_of)) as texts:
+        app.warning("the password is %s", "hunter2")
+    [text] = texts
+    assert re.fullmatch(r"\*\*\* \(test_records.py:\d+; Sending edits this text in emit: .*\)", text)
+
+
+def test_a_handler_that_only_quotes_a_text_hides_nothing() -> None:
+    def quoted(record: logging.LogRecord) -> object:
+        return record.name.replace(".", "/"), re.sub(r"\s+", "+", html.escape(record.getMessage()))
+
+    with kept(Sending(quoted)) as texts:
+        app.warning("order <%s> is late", 7)
+    assert texts == ["order <7> is late"]
 
 
 class AsJson(logging.Formatter):
