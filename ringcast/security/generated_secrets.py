@@ -146,22 +146,24 @@ class Project:
         folder: The project's folder.
         secret: The file of the project's secret, which may not exist.
         own_secret: The secret that the node has unless it joins running nodes: that, or the user's.
-        former_secrets: Those that the same program may have had, under which it may have left checkpoints.
+        former_secret: That of the working directory, under which the same script may have left checkpoints.
+        has_store: Whether the node names a store.
         store_file: The SQLite file that the node names, if any. Nodes that name the same one belong together.
     """
 
     folder: Path
     secret: Path
     own_secret: Path
-    former_secrets: tuple[Path, ...]
+    former_secret: Path
+    has_store: bool
     store_file: Path | None
 
     @classmethod
     def current(cls, *, has_store: bool, is_on_server: bool, store_file: Path | None) -> Project:
         """Return the project of this process."""
         secret = project_secret()
-        former = [project_secret(working_project()), *([user_secret()] if has_store else [])]
-        return cls(project_folder(), secret, user_secret() if is_on_server else secret, tuple(former), store_file)
+        own = user_secret() if is_on_server else secret
+        return cls(project_folder(), secret, own, project_secret(working_project()), has_store, store_file)
 
     def identities(self) -> list[str]:
         """Return texts by which the project is recognized in another folder: after a renaming, or by its store."""

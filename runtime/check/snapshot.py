@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 from ..durable.access.moved_classes import StoredNames
 from ..durable.rows.row_items import Item
+from ..durable.rows.row_owners import ProjectClaims, owner_of_row
 from ..durable.workflows.history.keys import KEPT
 from ..stores.interfaces import RECEIPT
 from ..stores.transfer import Batch, Table, TransferSource
@@ -41,9 +42,11 @@ class StoreSnapshot:
         names: The names of classes that the store has seen, and those that have data.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, claims: ProjectClaims | None = None) -> None:
+        """If projects share the store, `claims` say which rows are those of others. They are left out."""
         self.row_count = 0
-        self.names = StoredNames()
+        self.names = StoredNames(claims)
+        self._of_others = frozenset[str]() if claims is None else claims.of_others
         self._file = sqlite3.connect("")
         self._file.execute("PRAGMA journal_mode = OFF")
         self._file.execute("CREATE TABLE rows (id TEXT, schema INTEGER, payload BLOB, is_due INTEGER, op_id BLOB)")
@@ -71,13 +74,16 @@ class StoreSnapshot:
             rows = [
                 (row[_ID], row[_SCHEMA], row[_PAYLOAD], row[_DUE] is not None, row[_OP_ID])
                 for row in batch.records
-                if row[_PAYLOAD] is not None
+                if row[_PAYLOAD] is not None and not self._is_of_others(row[_ID])
             ]
             self._file.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, ?)", rows)
             self.row_count += len(rows)
         elif batch.table is Table.ITEMS:
             items = [(row, key, value) for row, key, value in batch.records if not key.startswith((KEPT, RECEIPT))]
             self._file.executemany("INSERT INTO items VALUES (?, ?, ?)", items)
+
+    def _is_of_others(self, row: str) -> bool:
+        return bool(self._of_others) and owner_of_row(row).name in self._of_others
 
     def rows(self) -> Iterator[SnapshotRow]:
         """Return all rows in the order of the file, which is the fastest to read."""

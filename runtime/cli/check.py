@@ -200,7 +200,10 @@ async def check_source(
 
     # A replay that had to queue for a thread would look to the engine like one that has lost its way.
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(STALLED_MAX + 1))
-    with contextlib.closing(StoreSnapshot()) as snapshot, contextlib.closing(ProgressLine()) as progress:
+    store = node._options.store
+    project = store.of_project() if is_own and isinstance(store, DefaultStore) else None
+    claims = None if project is None else await project.claims()
+    with contextlib.closing(StoreSnapshot(claims)) as snapshot, contextlib.closing(ProgressLine()) as progress:
         await snapshot.fill(source, lambda count: progress.show("reading", counted(count, "record")))
         options = CheckOptions(sample, patience, getattr(source, "unsettled_rows", ()), is_for_all_nodes)
         checker = DeploymentChecker(node, snapshot, options, report)

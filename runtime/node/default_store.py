@@ -34,6 +34,7 @@ from ..stores import Store
 if TYPE_CHECKING:
     from ringcast.security.trust import Trust
 
+    from ..durable.rows.row_owners import ProjectClaims
     from .project_store import ProjectStore
 
 _PLATFORMS = (
@@ -89,6 +90,7 @@ class ProjectPlace:
         is_adrift: Whether no marked project has the process, so that the script says more than the working directory.
         tags: The discovery tags of its secret.
         is_secret_named: Whether a setting names that secret.
+        links: The other paths by which it has reached `own_folder`, such as ``/srv/shop/current``.
     """
 
     own_folder: Path
@@ -99,6 +101,7 @@ class ProjectPlace:
     is_adrift: bool
     tags: tuple[str, ...]
     is_secret_named: bool
+    links: tuple[Path, ...]
 
     @classmethod
     def current(cls, trust: Trust | None) -> ProjectPlace:
@@ -116,7 +119,16 @@ class ProjectPlace:
         origins = [] if script is None else [script.parent]
         with contextlib.suppress(FileNotFoundError):  # The folder was deleted.
             origins.append(Path.cwd())
-        return cls(own, tuple(folders), working_project(), script, tuple(origins), is_adrift, tags, is_named)
+        links = _links_to(own)
+        return cls(own, tuple(folders), working_project(), script, tuple(origins), is_adrift, tags, is_named, links)
+
+
+def _links_to(folder: Path) -> tuple[Path, ...]:
+    """Return the paths with symbolic links to a folder, by which the shell, the script or Python itself was started."""
+    given = os.environ.get("PWD"), getattr(sys.modules.get("__main__"), "__file__", None), sys.executable
+    paths = {Path(text) for text in given if text and os.path.isabs(text)}
+    around = {one for path in paths for one in (path, *path.parents)} - {folder}
+    return tuple(sorted(one for one in around if Path(os.path.realpath(one)) == folder))
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,9 +220,14 @@ class DefaultStoreUse:
         if self._project is not None:
             await self._project.admit(names)
 
-    async def claims(self) -> Mapping[str, bool] | None:
+    async def claims(self) -> ProjectClaims | None:
         """See `ProjectStore.claims`. The file of a named cluster has none."""
         return None if self._project is None else await self._project.claims()
+
+    @property
+    def scope(self) -> str:
+        """See `ProjectStore.scope`."""
+        return "" if self._project is None else self._project.scope
 
 
 def why_lost(file: Path, mount: Mount, environment: Mapping[str, str], *, is_serving: bool) -> str:

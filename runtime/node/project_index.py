@@ -8,6 +8,8 @@ A project is found by *marks*. In this order, they are:
 4. Its `identities_of`, which a renamed folder keeps and a copy lacks.
 5. A secret that a setting names. Nodes with that secret form one cluster from any folder, and so need one store.
 
+The symbolic links by which it was reached are marks too, but weak ones: such a link may come to lead anywhere.
+
 It also has the *claims*: which project has which class or shared object in the shared file; see `project_store`.
 """
 
@@ -25,6 +27,8 @@ from typing import TYPE_CHECKING
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.security.generated_secrets import identities_of, project_around
 
+from ..durable.rows.row_owners import ProjectClaims
+
 if TYPE_CHECKING:
     from .default_store import ProjectPlace
 
@@ -32,6 +36,7 @@ _TABLES = (
     "CREATE TABLE IF NOT EXISTS project (file TEXT PRIMARY KEY, folder BLOB NOT NULL)",
     "CREATE TABLE IF NOT EXISTS mark (kind TEXT, value BLOB, project TEXT NOT NULL, PRIMARY KEY (kind, value))",
     "CREATE TABLE IF NOT EXISTS claim (name BLOB PRIMARY KEY, project TEXT NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS first_claim (name BLOB, project TEXT)",
     "CREATE TABLE IF NOT EXISTS sharing (one INTEGER PRIMARY KEY, ended REAL NOT NULL)",
 )
 """Paths and names are bytes, because they may have lone surrogates."""
@@ -118,13 +123,12 @@ class ProjectIndex:
             if whole in folder.parents
             and os.path.isdir(folder)
             and project_around(folder) == whole
-            and self._has_data(project)
+            and self.has_data(project)
         }
         of_whole = self._marked("folder", whole)
-        if len(inside) == 1 and (of_whole is None or not self._has_data(of_whole)):
+        if len(inside) == 1 and (of_whole is None or not self.has_data(of_whole)):
             [project] = inside.values()
-            self._connection.execute("DELETE FROM mark WHERE project = ?", (of_whole,))
-            self._settle(project, whole)
+            self.replace(of_whole, project, whole)
             return project
 
         of_script = None if place.script is None else self._marked("script", place.script)
@@ -132,14 +136,29 @@ class ProjectIndex:
             return of_script
         return next((inside[folder] for folder in place.origins if folder in inside), None)
 
-    def _has_data(self, project: str) -> bool:
+    def has_data(self, project: str) -> bool:
         """Return whether a project has a file or a claim. A command may have recorded one that has neither."""
         return (self._stores / project).exists() or project in self.claims().values()
+
+    def replace(self, empty: str | None, project: str, folder: Path) -> None:
+        """Move a project into the folder of one that has no data."""
+        self._connection.execute("DELETE FROM mark WHERE project = ?", (empty,))
+        self._settle(project, folder)
+
+    def note_links(self, place: ProjectPlace, project: str) -> None:
+        """Record that a process's links lead to this project now."""
+        marks = [(os.fsencode(link), project) for link in place.links]
+        self._connection.executemany("INSERT OR REPLACE INTO mark VALUES ('link', ?, ?)", marks)
+
+    def behind_links(self, place: ProjectPlace) -> str | None:
+        """Return the project to which one of a process's links has last led."""
+        return next(filter(None, (self._marked("link", link) for link in place.links)), None)
 
     def _settle(self, project: str, folder: Path) -> None:
         """Record a project's folder. Whatever comes to be in its former one is another project."""
         self._connection.execute("INSERT OR REPLACE INTO project VALUES (?, ?)", (project, os.fsencode(folder)))
-        self._connection.execute("DELETE FROM mark WHERE project = ? AND kind IN ('folder', 'script')", (project,))
+        paths = "DELETE FROM mark WHERE project = ? AND kind IN ('folder', 'script', 'link')"
+        self._connection.execute(paths, (project,))
         self._mark("folder", folder, project)
 
     def _renew_identities(self, project: str, folder: Path) -> None:
@@ -171,6 +190,20 @@ class ProjectIndex:
         rows = self._connection.execute("SELECT * FROM claim")
         return {name.decode("utf-8", "surrogatepass"): project for name, project in rows}
 
+    def claims_of(self, project: str) -> ProjectClaims:
+        """Return the claims as one project sees them."""
+        claims = self.claims()
+        own = frozenset(name for name, owner in claims.items() if owner == project)
+        rows = self._connection.execute("SELECT name FROM first_claim WHERE project = ?", (project,))
+        first = frozenset(name.decode("utf-8", "surrogatepass") for (name,) in rows)
+        return ProjectClaims(own, frozenset(claims) - own, first if own else frozenset())
+
+    def note_first_claims(self, names: Iterable[str], project: str) -> None:
+        """Record the names with which a project first comes to the shared file."""
+        rows = [(name.encode("utf-8", "surrogatepass"), project) for name in names]
+        self._connection.execute("DELETE FROM first_claim WHERE project = ?", (project,))
+        self._connection.executemany("INSERT INTO first_claim VALUES (?, ?)", rows)
+
     def claim(self, name: str, project: str) -> str:
         """Give a name to a project, unless another has it. Return the one that has it."""
         encoded = name.encode("utf-8", "surrogatepass")
@@ -182,10 +215,10 @@ class ProjectIndex:
         self._connection.execute("DELETE FROM claim WHERE true")
         self._connection.execute("DELETE FROM sharing WHERE true")
 
-    def end_of_sharing(self, files: Iterable[Path]) -> float:
+    def end_of_sharing(self, shared: Path) -> float:
         """Return the Unix time of the shared file's last change, as it was at the first call."""
         changed = [0.0]
-        for file in files:
+        for file in (shared, Path(f"{shared}-wal")):
             with contextlib.suppress(FileNotFoundError):
                 changed.append(file.stat().st_mtime)
         self._connection.execute("INSERT OR IGNORE INTO sharing VALUES (1, ?)", (max(changed),))

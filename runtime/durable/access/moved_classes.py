@@ -7,19 +7,19 @@ have data. A *former name* is one with the same qualname in another module, or o
 A name that has passed gets a row of its own, its *mark*. So the store is searched once for each new name, and a name is
 never refused later because a neighbour was removed.
 
-Adding ``name=`` changes the stored name too. The only former name is then the default name, so that check needs neither
-a search of the store nor a mark.
+Adding ``name=`` changes the stored name too. A former name is then the default name, or one with the same qualname in
+another module. Most new classes are named, so such a class gets a mark only if the search was long.
 
 In the default store that projects share, a name that another project has claimed is no former name. One that nobody has
-claimed may be of a project that has yet to run, so a mere likeness to it causes a warning instead of a refusal.
+claimed may be of a project that has yet to run. A likeness to it refuses the classes with which a project first comes,
+because it had no chance to claim their former names. For a later class it only causes a warning.
 """
 
 from __future__ import annotations
 
-import asyncio
 import sys
 import uuid
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Any
 
 from ringcast.errors import ConfigError
@@ -34,7 +34,8 @@ from ...stores import Claim, IndexStore
 from ...stores.interfaces import RECEIPT
 from ..rows.row_format import is_only_head
 from ..rows.row_items import ONLY_FAILED
-from ..rows.row_names import actor_of_row, class_of_row, row_id, row_prefix
+from ..rows.row_names import actor_of_row, class_of_row, row_id
+from ..rows.row_owners import ProjectClaims
 from . import scan
 
 MARK = "ringcast:name"
@@ -45,20 +46,35 @@ _RECORDS_OF_NAMES = MARK, "ringcast:use"
 
 _ROWS_AT_ONCE = 16
 
+_LONG_SEARCH = 1000
+"""The rows after which a search is worth a mark."""
+
 
 def _is_unnamed(actor: ActorType) -> bool:
     """Return whether the name of a durable class's rows changes when its code moves."""
     return actor.options.name is None or has_default_name(actor.cls)
 
 
-def _name_before_naming(actor: ActorType) -> str | None:
-    """Return the default name of a class with ``name=``, unless it or another class is stored under that name."""
+def _default_name(actor: ActorType) -> str:
+    """Return the name that a class with ``name=`` would have without it."""
     defined = getattr(actor.cls, "__ringcast_job__", actor.cls)
     module = defined.__module__
     if module in MAIN_MODULES:
         module = main_module_name() or "__main__"
-    name = f"{module}:{getattr(defined, '__qualname__', '')}"
-    return None if name == stored_name(actor) or _is_taken(name) else name
+    return f"{module}:{getattr(defined, '__qualname__', '')}"
+
+
+def _may_have_had(actor: ActorType, stored: str) -> bool:
+    """Return whether a class may once have had another name."""
+    name = stored_name(actor)
+    if _is_unnamed(actor):
+        return may_be_former(stored, name)
+    default = _default_name(actor)
+    if stored == default:
+        return stored != name and not _is_taken(stored)
+    if ":" in name:  # With a default name, a class declines the data of a similar one. It keeps that when it moves.
+        return False
+    return stored.partition(":")[2] == default.partition(":")[2] and may_be_former(stored, default)
 
 
 class StoredNames:
@@ -69,7 +85,9 @@ class StoredNames:
         with_data: The names that have data to lose, each with whether that may be a job's.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, claims: ProjectClaims | None = None) -> None:
+        """`claims` are needed if projects share the store."""
+        self._claims = claims
         self.seen: set[str] = set()
         self.with_data: dict[str, bool] = {}
 
@@ -85,49 +103,43 @@ class StoredNames:
         elif key != SCHEDULE:  # A job has no state, apart from its schedule, which the new name starts again.
             self.with_data[name] = False
 
-    def with_data_of(self, names: Iterable[str]) -> StoredNames:
-        """Return a copy in which only these names can have data."""
-        part = StoredNames()
-        part.seen = set(self.seen)
-        part.with_data = {name: self.with_data[name] for name in names if name in self.with_data}
-        return part
-
     def former_names(self, actor: ActorType) -> list[str]:
-        """Return the names with data that an unnamed class may have had. There are none if the store knows its own."""
-        name = stored_name(actor)
-        return [] if name in self.seen else sorted(one for one in self._fitting(actor) if may_be_former(one, name))
-
-    def _fitting(self, actor: ActorType) -> list[str]:
+        """Return the names with data that a class may have had. There are none if the store knows its own."""
+        if stored_name(actor) in self.seen or not traits_of(actor.name).has_own_rows:
+            return []
         is_job = is_job_class(actor.cls)
-        return [name for name, may_be_job in self.with_data.items() if may_be_job or not is_job]
+        fitting = {name for name, may_be_job in self.with_data.items() if may_be_job or not is_job}
+        if self._claims is not None:
+            fitting -= self._claims.of_others
+        return sorted(name for name in fitting if _may_have_had(actor, name))
 
     def refusal(self, actor: ActorType) -> tuple[str, str] | None:
         """Return why a class must not use the store, and what to do. Return None if it may."""
         name = stored_name(actor)
-        if name in self.seen or not traits_of(actor.name).has_own_rows:
-            return None
-        is_job = is_job_class(actor.cls)
-        what, keyword = ("job", "@job(name={!r})") if is_job else ("class", "the class keyword name={!r}")
-
-        if not _is_unnamed(actor):
-            before = _name_before_naming(actor)
-            if before is None or before not in self._fitting(actor):
-                return None
-            return (
-                f"the {what} {name} has no stored data, but the store has data of {before}, "
-                "as it was called before it had a name",
-                f"Keep that data with {keyword.format(before)}, which stays valid wherever the code moves. "
-                f"To start it empty instead, also rename the {'function' if is_job else 'class'} in the code.",
-            )
-
         former = self.former_names(actor)
+        claims = self._claims
+        if claims is not None and claims.is_later(name):
+            former = [one for one in former if one in claims.own or one == _default_name(actor)]
         if not former:
             return None
+
+        is_job = is_job_class(actor.cls)
+        what, keyword = ("job", "@job(name={!r})") if is_job else ("class", "the class keyword name={!r}")
+        names = " and ".join(former)
+        keywords = " or ".join(map(keyword.format, former))
+        if _is_unnamed(actor):
+            return (
+                f"the {what} {name} has no name and no stored data, but the store has data of {names}, "
+                "which the code no longer defines",
+                f"If it was moved or renamed, keep its data with {keywords}. "
+                f"If it is a new {what}, start it empty with {keyword.format(name)}.",
+            )
+        was = "was" if former == [_default_name(actor)] else "may have been"
         return (
-            f"the {what} {name} has no name and no stored data, but the store has data of {' and '.join(former)}, "
-            "which the code no longer defines",
-            f"If it was moved or renamed, keep its data with {' or '.join(map(keyword.format, former))}. "
-            f"If it is a new {what}, start it empty with {keyword.format(name)}.",
+            f"the {what} {name} has no stored data, but the store has data of {names}, "
+            f"as it {was} called before it had a name",
+            f"Keep that data with {keywords}, which stays valid wherever the code moves. "
+            f"To start it empty instead, also rename the {'function' if is_job else 'class'} in the code.",
         )
 
 
@@ -139,94 +151,63 @@ class NameCheck:
         self._refusals: dict[str, tuple[str, str] | None] = {}
 
     async def require_data_at_hand(
-        self, store: IndexStore, actors: Iterable[ActorType], claims: Mapping[str, bool] | None
+        self, store: IndexStore, actors: Iterable[ActorType], claims: ProjectClaims | None
     ) -> None:
-        """Raise `ConfigError` if one of these classes may have left data behind, or `StoreError` if the store fails.
-
-        If projects share the store, `claims` has each claimed name, and whether this project has it.
-        """
+        """Raise `ConfigError` if one of these classes may have left data behind, or `StoreError` if the store fails."""
         own = {stored_name(actor): actor for actor in actors if traits_of(actor.name).has_own_rows}
-        unchecked = {name: actor for name, actor in own.items() if name not in self._refusals}
-        if unnamed := {name: actor for name, actor in unchecked.items() if _is_unnamed(actor)}:
-            await self._check_unnamed(store, unnamed, claims)
-        if named := [name for name in unchecked if name not in unnamed]:
-            found = await asyncio.gather(*(_refusal_of_named(store, unchecked[name], claims) for name in named))
-            self._refusals.update(zip(named, found, strict=True))
+        if unchecked := {name: actor for name, actor in own.items() if name not in self._refusals}:
+            await self._check(store, unchecked, StoredNames(claims))
 
         refusals = [refusal for name in own if (refusal := self._refusals[name]) is not None]
         if refusals:
             raise ConfigError(" Also, ".join(f"{cause}. {remedy}" for cause, remedy in refusals).removesuffix("."))
 
-    async def _check_unnamed(
-        self, store: IndexStore, actors: dict[str, ActorType], claims: Mapping[str, bool] | None
-    ) -> None:
-        names = StoredNames()
-        for row in await store.read_rows(
-            [row_id(kind, name) for kind in _RECORDS_OF_NAMES for name in actors], RECEIPT
-        ):
+    async def _check(self, store: IndexStore, actors: dict[str, ActorType], names: StoredNames) -> None:
+        records = [row_id(kind, name) for kind in _RECORDS_OF_NAMES for name in actors]
+        for row in await store.read_rows(records, RECEIPT):
             names.add(row.id, None, None)
-        unmarked = sorted(actors.keys() - names.seen)
-        if unmarked:
-            await _search(store, unmarked, names)
-        own = names if claims is None else names.with_data_of(name for name, is_own in claims.items() if is_own)
-        unclaimed = names.with_data_of(() if claims is None else names.with_data.keys() - claims.keys())
-        refusals = {name: own.refusal(actor) for name, actor in actors.items()}
-        for name in unmarked:
-            if refusals[name] is None:  # A claim is enough to make a row.
+        unmarked = {name: actors[name] for name in sorted(actors.keys() - names.seen)}
+        searched = await _search(store, unmarked, names) if unmarked else 0
+
+        refusals = {name: names.refusal(actor) for name, actor in actors.items()}
+        for name, actor in unmarked.items():
+            if refusals[name] is not None:
+                continue
+            unclaimed = names.former_names(actor)
+            if _is_unnamed(actor) or unclaimed or searched > _LONG_SEARCH:  # A claim is enough to make a row.
                 await store.claim(Claim(row_id(MARK, name), uuid.uuid4().hex, 0, self._node))
-                self._warn_of_likeness(actors[name], unclaimed)
+            if unclaimed:
+                get_logger("ringcast").warning(
+                    "a class or job starts empty beside data that no project has claimed; "
+                    "if that is its own, keep it by setting name= to the name in `unclaimed`",
+                    node=self._node,
+                    actor_class=name,
+                    unclaimed=unclaimed,
+                )
         self._refusals |= refusals
 
-    def _warn_of_likeness(self, actor: ActorType, unclaimed: StoredNames) -> None:
-        if alike := unclaimed.former_names(actor):
-            get_logger("ringcast").warning(
-                "a class or job starts empty beside data that no project has claimed; "
-                "if that is its own, keep it by setting name= to the name in `unclaimed`",
-                node=self._node,
-                actor_class=stored_name(actor),
-                unclaimed=alike,
-            )
 
+async def _search(store: IndexStore, wanted: dict[str, ActorType], names: StoredNames) -> int:
+    """Go through the rows until each wanted name was seen, and return how many that took.
 
-async def _refusal_of_named(
-    store: IndexStore, actor: ActorType, claims: Mapping[str, bool] | None
-) -> tuple[str, str] | None:
-    """See `StoredNames.refusal`. If the default name has no rows, as is usual, this takes one request."""
-    before = _name_before_naming(actor)
-    if before is None or (claims is not None and claims.get(before) is False):
-        return None
-    names = StoredNames()
-    async for page in scan.heads(store, row_prefix(before)):
-        await _read_until_data(store, [row for row, _, _, _, size in page if size], names)
-        if names.with_data:
-            break
-    else:
-        return None
-
-    name = stored_name(actor)
-    async for page in scan.heads(store, row_prefix(name)):
-        if page:
-            return None
-    for row in await store.read_rows([row_id(kind, name) for kind in _RECORDS_OF_NAMES], RECEIPT):
-        names.add(row.id, None, None)
-    return names.refusal(actor)
-
-
-async def _search(store: IndexStore, wanted: list[str], names: StoredNames) -> None:
-    """Go through the rows until each wanted name was seen. Only those under a possible former name are read."""
+    Only those under a possible former name are read.
+    """
     is_candidate: dict[str, bool] = {}
+    count = 0
     async for page in scan.heads(store, "["):  # The name of every actor's row is a JSON array.
+        count += len(page)
         candidates: list[str] = []
         for row, _, _, _, size in page:
             name = class_of_row(row)
             names.seen.add(name)
             if name not in is_candidate:
-                is_candidate[name] = any(may_be_former(name, one) for one in wanted)
+                is_candidate[name] = any(_may_have_had(actor, name) for actor in wanted.values())
             if size and is_candidate[name]:
                 candidates.append(row)
         if names.seen.issuperset(wanted):
-            return
+            break
         await _read_until_data(store, candidates, names)
+    return count
 
 
 async def _read_until_data(store: IndexStore, rows: list[str], names: StoredNames) -> None:

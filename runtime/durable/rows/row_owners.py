@@ -25,6 +25,24 @@ class OwnerOfRow(NamedTuple):
     prefix: str
 
 
+class ProjectClaims(NamedTuple):
+    """Who has which `OwnerOfRow` name in the default store that projects share, as one project sees it.
+
+    Attributes:
+        own: The names that this project has claimed.
+        of_others: Those that other projects have.
+        first: Those with which this project has first come. Empty if it has yet to come.
+    """
+
+    own: frozenset[str]
+    of_others: frozenset[str]
+    first: frozenset[str]
+
+    def is_later(self, name: str) -> bool:
+        """Return whether the project had claimed its names before it had this one."""
+        return bool(self.first) and name not in self.first
+
+
 def owner_of_row(row: str) -> OwnerOfRow:
     """Return the owner of the row with this name."""
     class_name = class_of_row(row)

@@ -73,9 +73,6 @@ class Inventory:
     def __init__(self, shared: Shared) -> None:
         self._shared = shared
         self._host = shared.host
-        self._directory_key = (f"ringcast:queues of {shared.cluster}", 0)
-        """The key of the actor that stores the names of the cluster's queues: a dict's name, and its first part."""
-        self._directory_row = row_id(_DICT_CLASS, self._directory_key)
         self._counts: dict[_QueueId, Counts] = {}
         self._refresh_task: asyncio.Task[None] | None = None
         """Reads the stored counts after a view change. None once that has succeeded."""
@@ -84,6 +81,15 @@ class Inventory:
         self._directory_changes: dict[str, bool] = {}
         """The names that are yet to be added to the directory (True), or removed from it (False)."""
         self._write_task: asyncio.Task[None] | None = None
+
+    @property
+    def _directory_key(self) -> tuple[str, int]:
+        """The key of the actor that stores the names of the cluster's queues: a dict's name, and its first part."""
+        return f"ringcast:queues of {self._shared.cluster}{self._shared.store.project_scope}", 0
+
+    @property
+    def _directory_row(self) -> str:
+        return row_id(_DICT_CLASS, self._directory_key)
 
     # ---- counts ----------------------------------------------------------------------------------
 

@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import sqlite3
+import subprocess
 import sys
 from collections.abc import AsyncGenerator
 from importlib.machinery import ModuleSpec
@@ -20,7 +21,10 @@ from structlog.testing import capture_logs
 
 import ringcast
 from ringcast import ConfigError, Node, NodeConfig, StoreError
+from ringcast.runtime.check.report import CheckReport
+from ringcast.runtime.cli.check import _source, check_source
 from ringcast.runtime.durable.access import store_user
+from ringcast.runtime.node import assembly
 from ringcast.security.generated_secrets import project_secret, running_script
 from ringcast.security.private import user_data
 from tests.unit.runtime.cli.beside_nodes import invoke
@@ -51,13 +55,20 @@ def shared() -> str:
     return f"sqlite:///{user_data()}/state/default.db"
 
 
+def node_in(folder: str, *, is_of_0_12: bool = False, **options: Any) -> Node:
+    """Make a node in a folder. One of 0.12 uses the shared file, and claims nothing."""
+    with contextlib.chdir(folder), pytest.MonkeyPatch.context() as patch:
+        if is_of_0_12:
+            patch.setattr(assembly, "is_file_of_all_projects", lambda file: False)
+            options["store"] = shared()
+        return Node(discovery=[], hosts=["tally"], config=NodeConfig(task_slots=0), **options)
+
+
 @contextlib.asynccontextmanager
 async def running(folder: str, name: str = "Tally", **options: Any) -> AsyncGenerator[tuple[Node, Any]]:
     """Run a node in a folder. Yield it, and a ref to an actor of its one class, which has this name."""
     with imported(tally=CLASS.format(name=name)) as module:
-        with contextlib.chdir(folder):
-            node = Node(discovery=[], hosts=["tally"], config=NodeConfig(task_slots=0), **options)
-        async with node:
+        async with node_in(folder, **options) as node:
             yield node, node.ref(module.Tally, 1)
 
 
@@ -106,6 +117,50 @@ async def test_a_renamed_project_keeps_its_data_and_a_copy_says_that_it_has_none
     assert await add("copy", store=store) == 3
     shutil.copytree("renamed", "shop")
     assert await add("shop") == 1
+
+
+def link_current_to(folder: str) -> None:
+    Path("current").unlink(missing_ok=True)
+    Path("current").symlink_to(folder)
+
+
+SERVICE = """
+import asyncio
+from ringcast import DurableActor, Node
+{tally}
+async def main():
+    async with Node(discovery=[]) as node:
+        print(await node.ref(Tally, 1).add())
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+def test_a_real_script_keeps_its_data_behind_a_link_and_its_copy_warns(tmp_path: Path) -> None:
+    def run(folder: str) -> subprocess.CompletedProcess[str]:
+        command = [sys.executable, str(tmp_path / folder / "main.py")]
+        return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=True)
+
+    for count, release in enumerate(["shop", "staging"], 1):
+        Path(release, "main.py").write_text(SERVICE.format(tally=CLASS.format(name="Tally")))
+        link_current_to(release)
+        assert run("current").stdout == f"{count}\n"
+    shutil.copytree("staging", "copy")
+    copy = run("copy")
+    assert copy.stdout == "1\n"
+    assert "this project begins with an empty store" in copy.stderr
+
+
+async def test_a_link_passes_the_data_on_only_to_a_new_release(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def add_behind_link(folder: str, name: str = "Tally") -> Any:
+        link_current_to(folder)
+        monkeypatch.setenv("PWD", str(tmp_path / "current"))
+        return await add("current", name)
+
+    assert [await add_behind_link(folder) for folder in ("shop", "staging", "shop")] == [1, 2, 3]
+    assert [await add_behind_link("blog", "Posts"), await add_behind_link("blog")] == [1, 1]
+    assert await add_behind_link("shop") == 4
 
 
 async def test_a_new_checkout_in_the_same_place_takes_over_the_data() -> None:
@@ -214,7 +269,7 @@ async def test_an_unusable_data_folder_is_named() -> None:
 
 async def test_each_project_keeps_its_classes_in_the_shared_file_and_a_new_one_stays_out() -> None:
     for name in ("Orders", "Posts"):
-        await add(".", name, store=shared())
+        await add(".", name, is_of_0_12=True)
     assert [await add("shop", "Orders"), await add("blog", "Posts"), await add("staging", "Other")] == [2, 2, 1]
     assert [await add(".", name, store=shared()) for name in ("Orders", "Posts", "Other")] == [3, 3, 1]
     os.rename("shop", "renamed")
@@ -222,7 +277,7 @@ async def test_each_project_keeps_its_classes_in_the_shared_file_and_a_new_one_s
 
 
 async def test_a_class_that_another_project_has_claimed_is_refused_with_both_ways_out() -> None:
-    await add(".", store=shared())
+    await add(".", is_of_0_12=True)
     assert await add("shop") == 2
     with pytest.raises(ConfigError, match=r"staging cannot use Tally.*shop has claimed it") as refusal:
         await add("staging")
@@ -230,8 +285,74 @@ async def test_a_class_that_another_project_has_claimed_is_refused_with_both_way
     assert await add("shop") == 4
 
 
+async def test_a_new_worktree_starts_empty_beside_its_checkout_in_the_shared_file(tmp_path: Path) -> None:
+    await add(".", is_of_0_12=True)
+    await add("shop")
+    (tmp_path / "staging/.git").write_text("gitdir: ../shop/.git/worktrees/staging")
+    with capture_logs() as lines:
+        assert await add("staging") == 1
+    assert [line["its_store"] for line in lines if "its_store" in line] == [shared()]
+    assert await add("shop") == 3
+
+
+async def test_a_node_that_names_the_shared_file_claims_its_classes() -> None:
+    await add(".", is_of_0_12=True)
+    assert await add("shop", store=shared()) == 2
+    with pytest.raises(ConfigError, match="shop has claimed it"):
+        await add("blog")
+    assert [await add("staging", store=shared()), await add("shop")] == [3, 4]
+
+
+@pytest.mark.slow
+async def test_a_waiting_job_runs_once_although_another_project_names_the_shared_file(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    source = "runs = []\n@job(name='mail')\nasync def mail(text):\n    runs.append(text)\n"
+    with imported(tally=source) as module:
+        async with node_in(".", is_of_0_12=True) as node:
+            await node.enqueue(module.mail.using(delay=1), "waiting")
+
+        async with node_in("shop"), asyncio.timeout(20):
+            monkeypatch.setattr(store_user, "_STARTED", "another process")
+            with pytest.raises(StoreError, match="has rows of mail"):
+                async with node_in("blog", store=shared()):
+                    pass
+            while not module.runs:  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+        async with node_in("blog", store=shared()) as blog:
+            await (await blog.enqueue(module.mail, "later")).result()
+        assert module.runs == ["waiting", "later"]
+
+
+async def test_two_projects_use_dicts_and_queues_in_the_shared_file_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def use(node: Node, name: str) -> None:
+        await node.dict(name).set("tea", 3)
+        await node.queue(name, str).put("tea")
+        await node.topic(name, str, keep=60).publish("tea")
+        await node._parts.shared.inventory.flush(10)
+
+    for name in ("shop", "blog"):
+        async with running(".", is_of_0_12=True) as (node, _):
+            await use(node, name)
+    with imported(tally=""):
+        async with node_in("shop") as shop:
+            await use(shop, "shop")
+            monkeypatch.setattr(store_user, "_STARTED", "another process")
+            async with node_in("blog") as blog:
+                await use(blog, "blog")
+                await use(shop, "shop")
+                with pytest.raises(ConfigError, match="shop has claimed it"):
+                    await blog.dict("shop").get("tea")
+        for name, waiting in (("shop", 3), ("blog", 2)):
+            async with node_in(name) as node:
+                await node.dict(name).get("tea")
+                await node._parts.shared.inventory._refresh()
+                report = node._parts.shared.inventory.report()
+            assert [(row["name"], row["waiting"]) for row in report] == [(name, waiting)]
+
+
 async def test_the_claims_end_with_the_shared_file() -> None:
-    await add(".", store=shared())
+    await add(".", is_of_0_12=True)
     await add("shop")
     os.remove(shared().removeprefix("sqlite:///"))
     assert [await add("staging"), await add("shop")] == [1, 1]
@@ -244,7 +365,7 @@ async def test_shared_objects_are_claimed_too() -> None:
         async with node, node.queue("mails", str).take() as mail:
             return mail
 
-    async with running(".", store=shared()) as (node, _):
+    async with running(".", is_of_0_12=True) as (node, _):
         for mail in ("first", "second"):
             await node.queue("mails", str).put(mail)
     with imported(tally=""):
@@ -262,10 +383,10 @@ async def test_a_project_wakes_only_the_topics_that_it_has_claimed() -> None:
         assert actor is not None
         return {topic for topic, _ in node._parts.host.classes.of(actor).cells}
 
-    async with running(".", "Posts", store=shared()) as (node, tally):
+    async with running(".", "Posts", is_of_0_12=True) as (node, tally):
         await tally.add()
         await publish(node, "orders")
-    await add(".", "Orders", store=shared())
+    await add(".", "Orders", is_of_0_12=True)
     async with running("blog", "Posts") as (node, _):
         await publish(node, "comments")
     with contextlib.closing(sqlite3.connect(shared().removeprefix("sqlite:///"))) as file, file:
@@ -281,7 +402,7 @@ async def test_a_project_wakes_only_the_topics_that_it_has_claimed() -> None:
 
 
 async def test_a_project_that_has_run_before_keeps_data_that_it_uses_only_later() -> None:
-    async with running("shop", store=shared()) as (node, _):
+    async with running("shop", is_of_0_12=True) as (node, _):
         await node.dict("prices").set("tea", 3)
     async with running("shop") as (node, tally):
         await tally.add()
@@ -289,7 +410,7 @@ async def test_a_project_that_has_run_before_keeps_data_that_it_uses_only_later(
 
 
 async def test_a_project_on_its_own_file_does_not_pass_over_unclaimed_data() -> None:
-    await add(".", "Orders", store=shared())
+    await add(".", "Orders", is_of_0_12=True)
     await add("shop", "Other")
     with pytest.raises(ConfigError, match="Orders has no data in the default store") as refusal:
         await add("shop", "Orders")
@@ -298,14 +419,14 @@ async def test_a_project_on_its_own_file_does_not_pass_over_unclaimed_data() -> 
 
 
 async def test_data_that_another_project_has_claimed_does_not_stop_one_on_its_own_file() -> None:
-    await add(".", "Orders", store=shared())
+    await add(".", "Orders", is_of_0_12=True)
     await add("shop", "Other")
     assert [await add("blog", "Orders"), await add("shop", "Orders")] == [2, 1]
 
 
 @pytest.mark.parametrize("is_named", [False, True])
 async def test_the_advice_to_start_anew_spares_the_shared_file(is_named: bool) -> None:
-    await add(".", store=shared())
+    await add(".", is_of_0_12=True)
     with imported(tally=CLASS.format(name="Tally").replace("[int]", "[list[str]]")) as module:
         with contextlib.chdir("shop"):
             node = Node(discovery=[], hosts=["tally"], store=shared() if is_named else None)
@@ -318,16 +439,14 @@ async def test_the_advice_to_start_anew_spares_the_shared_file(is_named: bool) -
 async def add_to_class(folder: str, class_name: str, keywords: str = "", **options: Any) -> Any:
     """Like `add`, for a class that has no ``name=`` unless `keywords` gives it one."""
     with imported(tally=CLASS.replace(', name="{name}"', keywords).replace("Tally", class_name)) as module:
-        with contextlib.chdir(folder):
-            node = Node(discovery=[], hosts=["tally"], config=NodeConfig(task_slots=0), **options)
-        async with node:
+        async with node_in(folder, **options) as node:
             return await node.ref(getattr(module, class_name), 1).add()
 
 
 @pytest.mark.parametrize("is_claimed", [True, False])
 async def test_the_class_of_another_project_is_no_former_name(is_claimed: bool) -> None:
-    await add_to_class(".", "Account", store=shared())
-    await add(".", "Posts", store=shared())
+    await add_to_class(".", "Account", is_of_0_12=True)
+    await add(".", "Posts", is_of_0_12=True)
     await add("blog", "Posts")
     if is_claimed:
         await add_to_class("shop", "Account")
@@ -341,8 +460,34 @@ async def test_the_class_of_another_project_is_no_former_name(is_claimed: bool) 
 
 
 async def test_a_class_that_the_project_has_claimed_is_a_former_name() -> None:
-    await add_to_class(".", "Account", store=shared())
+    await add_to_class(".", "Account", is_of_0_12=True)
     await add_to_class("shop", "Account")
     for class_name, keywords in (("Wallet", ""), ("Account", ', name="shop.Account"')):
         with pytest.raises(ConfigError, match="name='tally:Account'"):
             await add_to_class("shop", class_name, keywords)
+
+
+async def test_a_class_that_is_renamed_with_the_upgrade_is_refused() -> None:
+    await add_to_class("shop", "Account", is_of_0_12=True)
+    for _ in range(2):
+        with pytest.raises(ConfigError, match="name='tally:Account'"):
+            await add_to_class("shop", "Wallet")
+    assert await add_to_class("shop", "Wallet", ', name="tally:Wallet"') == 1
+    assert await add_to_class("shop", "Wallet", ', name="tally:Account"') == 2
+
+
+@pytest.mark.parametrize(("folder", "kinds"), [("blog", []), ("shop", ["moved", "unhosted"])])
+async def test_the_check_knows_whose_class_a_former_name_is(folder: str, kinds: list[str]) -> None:
+    await add_to_class("shop", "Account", is_of_0_12=True)
+    await add("blog", "Posts", is_of_0_12=True)
+    await add_to_class("shop", "Account")
+    await add("blog", "Posts")
+
+    source = CLASS.replace(', name="{name}"', "").replace("Tally", "Cart")
+    if folder == "blog":
+        source += CLASS.format(name="Posts")
+    report = CheckReport()
+    with imported(tally=source), contextlib.chdir(folder):
+        node = node_in(".")
+        await check_source(node, _source(node, None, None), report, patience=10, is_own=True)
+    assert sorted(finding.kind for finding in report.findings) == kinds

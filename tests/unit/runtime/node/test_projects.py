@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, Client, DurableActor, HandshakeRefused, Node, NodeConfig, Seeds, Unreachable
+from ringcast.runtime.checkpoints.folders import default_root
 from ringcast.runtime.cli import gateway, inquiry
 from ringcast.runtime.clients import announcements
 from ringcast.runtime.durable.access import store_user
@@ -155,6 +156,27 @@ async def test_checkpoints_under_the_users_secret_are_kept_on_a_file(enter: Ente
     for count, store in enumerate([server, "sqlite:///shop.db"], 1):
         async with a_node(store=store) as node:
             assert await node.ref(Dial, 1).add() == count
+
+
+@pytest.mark.parametrize("store", ["sqlite:///shop.db", "memory:"])
+async def test_a_project_does_not_see_the_checkpoints_of_another_on_a_server(enter: Enter, store: str) -> None:
+    async with a_node(store=server) as node:
+        assert await node.ref(Dial, 1).add() == 1
+    enter("blog")
+    async with a_node(store=store) as node:
+        assert await node.ref(Dial, 1).add() == 1
+
+
+async def test_checkpoints_of_0_12_stay_visible_without_what_a_server_has_added(enter: Enter) -> None:
+    async with a_node(store=server) as node:
+        await node.ref(Dial, 1).add()
+    for path in list(default_root().iterdir()):
+        path.rename(path.with_name(path.name.replace("_", "-")))  # as 0.12 has named its folders
+    async with a_node(store=server) as node:
+        assert await node.ref(Dial, 1).add() == 2
+    enter("blog")
+    async with a_node(store="sqlite:///blog.db") as node:
+        assert await node.ref(Dial, 1).add() == 2
 
 
 async def test_the_next_container_of_a_service_may_use_its_file(

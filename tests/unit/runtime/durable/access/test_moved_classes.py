@@ -143,6 +143,20 @@ async def test_adding_a_name_to_a_class_is_refused_with_the_name_that_keeps_its_
 
 
 @simulated
+async def test_a_class_that_is_moved_and_named_in_one_edit_is_refused() -> None:
+    store = MemoryStore("shop")
+    await add(store, 700, tea_shop=account())
+    named = account(keywords=", name='shop.Account'")
+    with pytest.raises(ConfigError, match="name='tea_shop:Account'"):
+        await add(store, 50, tea_bills=named)
+    with imported(tea_bills=named):
+        report = await check(store, hosts=["tea_bills"])
+    assert ("shop.Account", "moved") in [(finding.class_name, finding.kind) for finding in report.findings]
+    assert await add(store, 50, tea_bills=account(keywords=", name='tea_shop:Account'")) == 750
+    assert await add(store, 50, tea_shop=account(), tea_bills=named) == 50  # The other class is still there.
+
+
+@simulated
 async def test_a_named_class_may_stand_where_another_has_left_with_its_name() -> None:
     store = MemoryStore("shop")
     await add(store, 700, tea_shop=account())
