@@ -63,7 +63,7 @@ class JobOversight:
 
     async def holder_of(self, actor_class: HostedClass, key: object) -> str | None:
         """Return the member that runs the job at an actor's key. None if there is none, or the store cannot tell."""
-        if not actor_class.is_job or self._store.if_open is None:
+        if not actor_class.is_job or self._store.store_id is None:
             return None
         listing = self.listing(stored_name(actor_class.actor))
         with contextlib.suppress(ConfigError, StoreError):
@@ -82,7 +82,7 @@ class JobOversight:
 
     async def refresh(self) -> None:
         """Bring `unowned` up to date, or raise `StoreError`."""
-        if self._store.if_open is None:
+        if self._store.store_id is None:
             return
         unowned: dict[str, LedgerHead] = {}
         with contextlib.suppress(ConfigError):  # A custom store may keep no items.

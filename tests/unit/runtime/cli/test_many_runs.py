@@ -27,6 +27,7 @@ from ringcast.runtime.durable.inspection import unsent
 from ringcast.runtime.durable.workflows import operator_requests
 from ringcast.runtime.durable.workflows.handles import listing
 from ringcast.runtime.durable.workflows.operator_requests import OperatorRequests
+from ringcast.runtime.jobs import listing as job_listing
 from ringcast.runtime.node import control, long_requests
 from ringcast.runtime.reports import shared_result
 from tests.unit.runtime.cli.beside_nodes import Result, invoke
@@ -110,6 +111,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_result, "KEPT", 0.0)
     assert vars(operator_requests)["PAGE"] > 4, "it must be imported first, or it would keep the patched value"
     monkeypatch.setattr(listing, "PAGE", 4)
+    monkeypatch.setattr(job_listing, "PAGE", 4)
     for record in (errors, attempts, events, start_gates):
         record.clear()
 
@@ -197,7 +199,12 @@ async def test_generated_selectors_find_the_same_runs_as_a_model(node: Node) -> 
         line = f"runs list {' '.join(chosen)} --limit=10"
         page = await answer(node, line)
         rest: Any = [] if page["after"] is None else (await answer(node, f"{line} --after={page['after']}"))["runs"]
-        assert [run["id"] for run in page["runs"] + rest] == expected[::-1], line
+        listed = page["runs"] + rest
+        assert sorted(run["id"] for run in listed) == sorted(expected), line
+        assert [run["cursor"] for run in listed] == sorted(run["cursor"] for run in listed), line
+        # A job is placed by its end, and the run of a workflow by its beginning.
+        of_workflow = [run["id"] for run in listed if run["class"] == "many.Mail"]
+        assert of_workflow == [id for id in reversed(expected) if id in of_workflow], line
 
 
 async def test_runs_that_fail_again_are_retried_once_and_in_their_order(node: Node) -> None:
@@ -413,7 +420,7 @@ async def test_a_pause_lets_running_jobs_finish_and_survives_a_restart(tmp_path:
         await node.ref(Mail, 0).allow()
         await reach(node, done=1, queued=1)
     async with new_node(store) as node:
-        await eventually(lambda: len(node._parts.durable.active_run_queues()) == 2, TIMEOUT)
+        await eventually(lambda: bool(node._parts.jobs.oversight.heads()), TIMEOUT)
         assert "many.notify.run 2 0 0 0 paused" in " ".join((await command(node, "status")).stdout.split())
         await node.enqueue(notify, 2)
         await answer(node, "runs resume many.notify.run")
