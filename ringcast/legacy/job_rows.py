@@ -56,7 +56,7 @@ from ringcast.runtime.durable.workflows.run_queue.rules import time_of
 from ringcast.runtime.jobs.ledger.head import SECOND
 from ringcast.runtime.jobs.ledger.keys import is_job_id
 from ringcast.runtime.jobs.ledger.records import BLOCKED, CANCELLED, DONE, FAILED, WAITING, JobRecord, decode, encode
-from ringcast.runtime.jobs.lookup import derived_id
+from ringcast.runtime.jobs.lookup import address_of, derived_id
 
 RETRYING = "!t"
 """Precedes the second index entry of a job that waits for another attempt."""
@@ -292,6 +292,8 @@ class OldJobRow:
 
     def _finished(self, job: JobRecord, unique_id: str, stored_call: bytes | None, outcome: bytes | None) -> OldJob:
         """Add a job's arguments and emitted items."""
+        if self._actor_key != job.id:
+            job.address = address_of(self._actor_key)
         call = None
         if stored_call is not None:
             args, kwargs, *rest = encoded_parts(stored_call)

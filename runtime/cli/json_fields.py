@@ -64,6 +64,7 @@ FIELDS: Final = {
         "actor, hash, deleted; or file, count, and for backup, damaged_files."
     ),
     ("store init",): "store, created.",
+    ("store downgrade",): "store, functions, jobs.",
     ("store backup", "store restore", "store copy"): (
         "from, to, rows, replies, items, verified, source_changed, seconds."
     ),

@@ -1,4 +1,4 @@
-"""`ringcast store`: creates, backs up, restores and copies a store. These commands contact no node."""
+"""`ringcast store`: creates, backs up, restores, copies and downgrades a store. These commands contact no node."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _CLUSTER = cluster_option("Name of the cluster whose default store to use.")
 
 @click.group()
 def store() -> None:
-    """Create, back up or restore the store, or copy it to another."""
+    """Create, back up or restore the store, copy it to another, or prepare it for a rollback."""
 
 
 @store.command(context_settings=_LENIENT)
@@ -118,6 +118,34 @@ def copy(source: str, target: str, as_json: bool) -> None:
                 ),
                 err=True,
             )
+
+
+@store.command(context_settings=_LENIENT)
+@_STORE
+@_CLUSTER
+@AS_JSON
+def downgrade(address: str | None, cluster: str, as_json: bool) -> None:
+    """Write all jobs in the form of ringcast 0.12, for a rollback.
+
+    Stop the nodes of this release first, and start those of 0.12 afterwards. The command needs none of your code. If it
+    is interrupted, run it again. A later upgrade converts the jobs by itself.
+    """
+    from ..jobs.migration.downgrade import downgrade as write_back  # Until 0.14.
+
+    with _refusing(), contextlib.closing(ProgressLine()) as line:
+        asyncio.run(_require_store(_store_at(address, cluster)))
+        chosen = unopened_store(address, cluster)
+        counts = asyncio.run(write_back(chosen, lambda function, jobs: line.show(function, f"jobs: {jobs:,}")))
+    if as_json:
+        print_json({"store": chosen.name, "functions": len(counts), "jobs": counts.total()})
+    else:
+        print_line(f"{chosen.name} is ready for ringcast 0.12 (functions: {len(counts):,}, jobs: {counts.total():,})")
+
+
+async def _require_store(source: TransferSource) -> None:
+    """Raise `StoreError` if no node has ever opened a store, instead of creating it."""
+    async with contextlib.aclosing(source):
+        await source.open()
 
 
 @contextlib.contextmanager

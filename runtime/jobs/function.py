@@ -7,7 +7,7 @@ import contextlib
 import hashlib
 import math
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast.errors import MAYBE_EXECUTED, CodecError, RingcastError, WorkerLost
@@ -143,15 +143,7 @@ class HostedFunction:
 
     def job_in_call(self, id: str, call: bytes, trace: str | None) -> NewJob:
         """Return a job whose options are among the keywords of its call."""
-        is_keyed = id.startswith(KEYED_PREFIX)
-        options: dict[str, Any] = {}
-        if is_keyed or _DELAY in call:
-            with contextlib.suppress(Exception):  # Its first attempt finds that it is blocked.
-                _, options = self._unpack(call)
-        delay = options.get(DELAY_KEYWORD, 0.0)
-        # Only members and the database's users can send messages, so the owner that one names can be trusted.
-        key = f"{options.get(OWNER_KEYWORD, '')}{id}" if is_keyed else None
-        return NewJob(id, call, delay if is_delay(delay) else 0.0, trace or None, key)
+        return new_job_in(id, call, trace, self._unpack)
 
     def scheduled_job(self) -> NewJob:
         """Return a new job without arguments."""
@@ -226,6 +218,19 @@ class HostedFunction:
             )
             return None
         return on_failure.name, self.job_in_call(id, packed, carried_part(job.trace))
+
+
+def new_job_in(id: str, call: bytes, trace: str | None, unpack: Callable[[bytes], Arguments]) -> NewJob:
+    """See `HostedFunction.job_in_call`. `unpack` decodes a call."""
+    is_keyed = id.startswith(KEYED_PREFIX)
+    options: dict[str, Any] = {}
+    if is_keyed or _DELAY in call:
+        with contextlib.suppress(Exception):  # Its first attempt finds that it is blocked.
+            _, options = unpack(call)
+    delay = options.get(DELAY_KEYWORD, 0.0)
+    # Only members and the database's users can send messages, so the owner that one names can be trusted.
+    key = f"{options.get(OWNER_KEYWORD, '')}{id}" if is_keyed else None
+    return NewJob(id, call, delay if is_delay(delay) else 0.0, trace or None, key)
 
 
 def group_digest(group: object) -> str:

@@ -179,6 +179,14 @@ class StoreUser:
         )
 
 
+def ledger_use(function: str) -> str:
+    """Return the name under which nodes register that may write a function's ledger. Until 0.14.
+
+    ``ringcast store downgrade`` tells them by it from the nodes of 0.12, which may go on running.
+    """
+    return f"ringcast:ledger {function}"
+
+
 def describe_user(
     cluster: str, discovery: Sequence[Source], environment: Mapping[str, str] = os.environ
 ) -> Callable[[Trust], StoreUser]:

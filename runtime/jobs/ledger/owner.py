@@ -337,6 +337,7 @@ class JobLedger:
     async def _load(self) -> None:
         service = self._service
         items = self._items
+        await service.store.register_ledger(self.function.stored_name)
         await self._host.lease_watch.permit()
         view = self._view
         claimed = await service.store.claim(self.function.actor_class.actor, items.row, view.lineage, view.number)

@@ -114,6 +114,7 @@ class LedgerMigration:
 
         self._task: asyncio.Task[None] | None = None
         self._must_search = False
+        self._searched_view: object = None
         self._is_complete = True
         """Whether no job is left in an old row."""
         self._is_waiting = False
@@ -379,9 +380,17 @@ class LedgerMigration:
 
         await self._request(list(rows), nothing)
 
+    def _may_search(self) -> bool:
+        if self._is_complete:
+            return True
+        # Old nodes keep keys of a function that is sent by value. One search for each view gets the other rows.
+        is_worthwhile = self._has_all_keys or (self._host.view is not self._searched_view and not self._host.is_leaving)
+        return self._is_handed_over and is_worthwhile
+
     async def _search(self) -> None:
         """Take all rows that are not away. If there were none such, finish."""
-        await self._wait_until(lambda: self._is_complete or (self._is_handed_over and self._has_all_keys))
+        await self._wait_until(self._may_search)
+        self._searched_view = self._host.view
         self._must_search = False
         self._needs_pause = True
         had_pins = bool(self._pinned_keys())

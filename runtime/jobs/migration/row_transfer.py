@@ -96,7 +96,7 @@ class RowTransfer:
             head.old_rows.setdefault(row, stamp)
         await self._write_ledger()
 
-        claimed = await _all([self._claim(row) for row in rows])
+        claimed = await all_ended([self._claim(row) for row in rows])
         with self._store.failures:
             small = await read_small_ranges(self._store.item_store(), [ItemRange(row, " ", "\x7f") for row in rows])
         contents: list[tuple[_ClaimedRow, dict[str, bytes]]] = []
@@ -110,10 +110,10 @@ class RowTransfer:
                 items = [item async for page in scan.items(self._store, one.name, "", 16) for item in page]
             size += sum(len(value) for _, value in items)
             contents.append((one, dict(items)))
-        packed = await _all([self._pack(one, items, stamp) for one, items in contents])
+        packed = await all_ended([self._pack(one, items, stamp) for one, items in contents])
 
         await self._add_parcels(packed)
-        await _all([self._write(one, dict.fromkeys(one.parcels)) for one in packed if one.parcels])
+        await all_ended([self._write(one, dict.fromkeys(one.parcels)) for one in packed if one.parcels])
         with contextlib.suppress(ConfigError), self._store.failures:  # A custom store may have to keep empty rows.
             emptied = [(one.name, one.version) for one in packed]
             await with_removal(self._store.item_store()).remove_rows(emptied, with_replies=True)
@@ -179,7 +179,7 @@ class RowTransfer:
         row.version += 1
 
 
-async def _all[R](requests: Sequence[Awaitable[R]]) -> list[R]:
+async def all_ended[R](requests: Sequence[Awaitable[R]]) -> list[R]:
     """Like `asyncio.gather`, but raise only when none is under way any more."""
     results: list[R] = []
     for result in await asyncio.gather(*requests, return_exceptions=True):
