@@ -21,7 +21,7 @@ from ..durable.outbox.message import MESSAGE_PREFIX
 from ..durable.rows.row_names import row_id
 from ..stores.enqueued_items import AFTER_ALL, PUT_ASIDE, ROW
 from .ledger.head import LedgerHead
-from .ledger.keys import CALL, HEAD, OUTCOME, RECORD, JobList, is_job_id, ledger_row
+from .ledger.keys import CALL, HEAD, OUTCOME, PARCEL, RECORD, JobList, is_job_id, ledger_row
 from .ledger.records import CANCELLED, DONE, ENDED, FAILED, QUEUED, JobRecord, decode
 
 if TYPE_CHECKING:
@@ -115,7 +115,11 @@ class StoredJobReader:
         for name in names:
             if RECORD + id in (items := rows.get(ledger_row(name), {})):
                 return self._in_ledger(name, id, items)
-            if items := rows.get(row_id(name, id), {}):
+            items = rows.get(row_id(name, id), {})
+            parcels = (decode(value) for key, value in items.items() if key.startswith(PARCEL))
+            for _, record, call, outcome, *_ in (job for jobs, *_ in parcels for job in jobs if job[0] == id):
+                return self._in_ledger(name, id, {RECORD + id: record, CALL + id: call, OUTCOME + id: outcome})
+            if items:
                 from ringcast.legacy.stored_tasks import task_in_row
 
                 if (job := task_in_row(name, id, items, self._codec)) is not None:

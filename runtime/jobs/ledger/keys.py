@@ -34,6 +34,9 @@ ALIAS = "a"
 GROUP = "g"
 TIMER = "d"
 
+PARCEL = "#"
+"""Begins the items of an earlier release's row whose jobs are on their way into a ledger; see `migration`."""
+
 NO_GROUP = "-"
 
 _LAST_STAMP = 16**14 - 1

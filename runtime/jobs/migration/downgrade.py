@@ -39,7 +39,7 @@ from ..ledger.directory import DIRECTORY
 from ..ledger.head import SECOND, LedgerHead, add_count
 from ..ledger.holders import JobHolders
 from ..ledger.items import LedgerItems
-from ..ledger.keys import GROUP, HEAD, LEDGER_CLASS, RECORD, events_key, function_of_row, is_job_id
+from ..ledger.keys import GROUP, HEAD, LEDGER_CLASS, PARCEL, RECORD, events_key, function_of_row, is_job_id
 from ..ledger.lifecycle import JobLifecycle
 from ..ledger.lines import JobLines
 from ..ledger.outgoing import FUNCTION, outgoing_prefix, stage_follow_up
@@ -47,7 +47,7 @@ from ..ledger.owner import PAYLOAD
 from ..ledger.records import CANCELLED, WAITING, JobRecord, NewJob, decode
 from .old_forms import actor_key_of
 from .old_rows import OWNER, PATIENCE, OldRows
-from .row_transfer import PARCEL, ROWS_AT_ONCE, all_ended, parcel_key
+from .row_transfer import ROWS_AT_ONCE, all_ended, parcel_key
 
 LARGE_AT_ONCE = 4
 """How many jobs with large values or emitted items are in memory at a time."""

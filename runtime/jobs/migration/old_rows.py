@@ -27,10 +27,11 @@ from ...durable.turn.stored_errors import mark_final, stored_error
 from ...durable.workflows.history.keys import KEPT
 from ...stores import Claim, Claimed, RemovingStore, Write
 from ...stores.commit import commit
+from ..ledger.keys import PARCEL
 from ..ledger.records import JobRecord, decode, encode
 from .old_forms import OldRunWriter, actor_key_of
 from .old_queue import old_queue_row
-from .row_transfer import OLD_SCHEMA, PARCEL
+from .row_transfer import OLD_SCHEMA
 
 OWNER = "store downgrade"
 

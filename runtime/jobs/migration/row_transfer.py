@@ -26,6 +26,7 @@ from ...durable.indexes.entries import index_id
 from ...durable.rows.row_names import actor_of_row
 from ...stores import Write, with_removal
 from ...stores.item_ranges import ItemRange, read_small_ranges
+from ..ledger.keys import PARCEL
 from ..ledger.lifecycle import JobLifecycle
 from ..ledger.records import decode, encode
 from .admission import OldJobAdmission
@@ -33,9 +34,6 @@ from .admission import OldJobAdmission
 if TYPE_CHECKING:
     from ...activation.host import Host
     from ...durable.access.node_store import NodeStore
-
-PARCEL = "#"
-"""Begins the key of a parcel, before its stamp."""
 
 ROWS_AT_ONCE = 64
 
