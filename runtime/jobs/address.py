@@ -82,7 +82,7 @@ class JobAddressCell(Cell):
             if operation is None:
                 return await self._run(finder, envelope)
             if operation == "start":
-                return handle_ids(self.key, (await self._enqueue(finder, envelope, None)).record)
+                return handle_ids((await self._enqueue(finder, envelope, None)).record)
             if operation in _STREAMS:
                 return await serve_stream(self, envelope, _STREAMS[operation](finder, envelope))
             return await self._answer(finder, operation, envelope)

@@ -36,11 +36,11 @@ def address_of(actor_key: object) -> str:
     return ascii(plain_key(actor_key))
 
 
-def handle_ids(actor_key: object, job: JobRecord) -> tuple[str, str]:
+def handle_ids(job: JobRecord) -> tuple[str, str]:
     """Return the id of a job's handle, and the text by which that handle finds it, whoever holds the handle."""
     if job.key is None or job.unique_id is None:
         return job.id, job.id
-    return bare_key(job.key), job.unique_id if job.id == actor_key else job.id + job.unique_id
+    return bare_key(job.key), job.unique_id
 
 
 class JobSearch(NamedTuple):
@@ -72,7 +72,7 @@ class JobSearch(NamedTuple):
         """Return the job that is meant by the handle's `id`."""
         id = id.removeprefix(FOR_HTTP_USER)
         for job in jobs:
-            is_meant = id in (job.id, job.unique_id, f"{job.id}{job.unique_id}") or bare_key(job.key or "") == id
+            is_meant = id in (job.id, job.unique_id) or bare_key(job.key or "") == id
             if is_meant and self.allows(job):
                 return job
         return None
@@ -86,7 +86,7 @@ def search_for(actor_key: object, id: str, prefixes: Sequence[str | None]) -> Jo
     # An id that has an owner's prefix itself would reach that owner's jobs. A gateway shares its keys with its users.
     owners = [*(prefix for prefix in prefixes if prefix is not None), MEMBER] if is_member or is_of_member(id) else []
     keys = list(dict.fromkeys(owner + id for owner in owners))
-    named = [one for one in (id, id[:-_ID_DIGITS], actor_key) if isinstance(one, str) and is_job_id(one)]
+    named = [one for one in (id, actor_key) if isinstance(one, str) and is_job_id(one)]
     is_random = id == actor_key and is_job_id(id) and not id.startswith(KEYED_PREFIX)
     derived = [] if is_random else [derived_id(actor_key, key) for key in keys]
-    return JobSearch(actor_key, list(dict.fromkeys(derived + named)), id[-_ID_DIGITS:], None if is_member else keys)
+    return JobSearch(actor_key, list(dict.fromkeys(derived + named)), id, None if is_member else keys)

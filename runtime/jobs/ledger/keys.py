@@ -7,7 +7,7 @@ job gets a new one whenever it changes its status.
 ``h``                          The `LedgerHead`
 ``j<id>``                      A `JobRecord`
 ``c<id>``, ``r<id>``           Its arguments and its outcome, if they are large
-``a<unique id>``               The id of a migrated job whose handles cannot derive that
+``a<unique id>``               The id of a job that has an idempotency key and an address
 ``m<id>/<page>``               A page of the items that it has emitted
 ``g<group>``                   The size of a group's line, and a key before its first block
 ``w<group>/<priority><last>``  A block of queued jobs; see `lines`

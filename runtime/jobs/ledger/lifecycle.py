@@ -18,7 +18,7 @@ from ....actors.run_handle import RunStatus
 from ...durable.workflows.history.event_log import OVERHEAD, EmittedEvent, EventLog
 from .head import LedgerHead
 from .items import PAGE, LedgerItems
-from .keys import COUNTED_LISTS, TIMER, JobList, due_in, events_key, just_before, list_key, timer_key
+from .keys import ALIAS, COUNTED_LISTS, TIMER, JobList, due_in, events_key, just_before, list_key, timer_key
 from .lines import BLOCK_MAX, JobLines
 from .outgoing import stage_follow_up, stage_wakeup
 from .records import BLOCKED, DONE, ENDED, FAILED, QUEUED, WAITING, JobRecord, NewJob, encode
@@ -80,6 +80,7 @@ class JobLifecycle:
             job.key = new.key
             job.digest = new.digest
             job.unique_id = os.urandom(16).hex()
+        self.add_alias(job)
         delay = self.function.describe_new(job, new, self.now)
         self.items.set_call(job, new.call)
         if delay > 0:
@@ -87,6 +88,12 @@ class JobLifecycle:
         else:
             self.enter(job, QUEUED)
         return job
+
+    def add_alias(self, job: JobRecord) -> None:
+        """If a job is not at the key of its id, let its handles find it by its unique id."""
+        if job.address is not None and job.unique_id not in (None, job.id):
+            self.items.changes[f"{ALIAS}{job.unique_id}"] = job.id.encode()
+            self.head.has_aliases = True
 
     def add_parent(self, job: JobRecord, parent: Sequence[Any]) -> None:
         """Remember a step that waits for a job."""

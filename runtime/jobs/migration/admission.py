@@ -10,7 +10,7 @@ from ...durable.rows.reminder_table import Reminder
 from ...durable.rows.row_names import actor_of_row
 from ..ledger.head import SECOND
 from ..ledger.holders import ASIDE_MAX, JobHolders
-from ..ledger.keys import ALIAS, events_key, list_key
+from ..ledger.keys import events_key, list_key
 from ..ledger.lifecycle import JobLifecycle
 from ..ledger.outgoing import stage_follow_up
 from ..ledger.records import BLOCKED, ENDED, FAILED, QUEUED, WAITING, JobRecord, NewJob, decode, encode
@@ -92,9 +92,7 @@ class OldJobAdmission:
         _, actor_key = actor_of_row(row) or ("", job.id)
         if actor_key != job.id:
             job.address = address_of(actor_key)
-            if job.unique_id not in (None, job.id):  # Its handles know only that.
-                items.changes[f"{ALIAS}{job.unique_id}"] = job.id.encode()
-                self._head.has_aliases = True
+        self._jobs.add_alias(job)
         if old.call is not None:
             function.describe_new(job, NewJob(job.id, old.call), self._jobs.now)
         items.set_call(job, old.call)
