@@ -28,6 +28,7 @@ from .ledger.keys import HEAD, ledger_row
 from .ledger.owner import WATCH_SECONDS, JobLedger
 from .ledger.records import CANCELLED, FAILED, JobRecord
 from .migration.ledger_migration import has_old_rows
+from .migration.old_hosts import enqueue_on_old_hosts
 from .migration.old_queue import OldJobQueue
 from .oversight import JobOversight
 from .runner import JobRunner
@@ -178,7 +179,11 @@ class JobService(Service):
 
     async def enqueue_by_name(self, stored: str, jobs: Sequence[Sequence[Any]]) -> None:
         """Save some `NewJob`s of the function that has a stored name."""
-        await self.ask(self.class_named(stored), rpc.ENQUEUE_JOBS, jobs)
+        actor_class = self.class_named(stored)
+        if self.owner_of(actor_class) is None and self.host.classes.owners(actor_class):  # Until 0.14.
+            await enqueue_on_old_hosts(self.host, self.store.codec, actor_class.name, jobs)
+        else:
+            await self.ask(actor_class, rpc.ENQUEUE_JOBS, jobs)
 
     def expect_sent(self, actor_class: HostedClass) -> None:
         """Tell a ledger that an application has sent jobs. The poller repeats this while they are there."""

@@ -4,7 +4,8 @@
 * `row_transfer` moves some rows into the ledger, so that a kill at any point loses no job and repeats none.
 * `admission` gives such a job its place in the ledger.
 * `old_queue` reads and removes the run queue that a function has had.
-* `downgrade` is the way back, and `old_forms` has the bytes for that.
+* `old_hosts` delivers follow-ups to a function that has no ledger yet.
+* `downgrade` is the way back, with the writes in `old_rows` and the bytes in `old_forms`.
 
 `ringcast.legacy.job_rows` decodes the rows.
 """
