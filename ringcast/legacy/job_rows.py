@@ -235,7 +235,7 @@ class OldJobRow:
             job.status = FAILED
         elif is_ending:
             job.status = CANCELLED
-        elif step.due is not None and not extras.get("ticket"):
+        elif step.due is not None and not metadata.is_queued:  # It may not have given up its slot yet.
             job.status = WAITING
             job.due = step.due
         elif metadata.entry.startswith(listed_after("blocked", "")):

@@ -11,6 +11,7 @@ from ..durable.workflows.run_queue.ended_jobs import END_STATUSES, QueueTally
 from ..reports.attention import of_own_report
 from ..reports.finding import OWN_RULES
 from ..reports.rates import Load
+from ..reports.run_queues import one_for_each_name
 from ..reports.shapes import ClassReport, Histogram, NodeReport
 
 CLASSES_MAX = 50
@@ -92,7 +93,7 @@ def _queue_series(report: NodeReport) -> Iterator[Series]:
     """Yield the series of the queues that the node owns, and of those whose failed or waiting jobs it has."""
     blocked: Counter[str] = Counter()
     retrying: Counter[str] = Counter()
-    for queue in report["run_queues"]:
+    for queue in one_for_each_name(report["run_queues"]):
         yield series("run_queue_running", queue["running"], queue=queue["name"])
         yield series("run_queue_queued", queue["queued"], queue=queue["name"])
         yield series("run_queue_oldest_wait_seconds", queue["oldest_wait_seconds"], queue=queue["name"])

@@ -120,6 +120,7 @@ class LedgerRows:
                 "blocked": 0,
                 "queued": head.waiting_times.total + lost.total,
                 "oldest_wait_seconds": round(max(head.waiting_times.oldest_wait(now), lost.oldest_wait(now)), 3),
+                "is_ledger": True,
             }
             if head.is_paused:
                 row["paused"] = True

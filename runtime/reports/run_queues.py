@@ -31,10 +31,8 @@ class QueueActivity(RunQueueRow):
 def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
     """Return the queues of handlers with ``concurrency=``, the longest first. One that has just moved counts once."""
     latest_last = sorted(reports, key=lambda report: report["at"])
-    queues: dict[str, RunQueueRow] = {}
-    for report in latest_last:
-        for queue in report["run_queues"]:
-            queues[queue["name"]] = _idle_queue(queue["name"], queue["limit"]) | queue
+    rows = one_for_each_name(queue for report in latest_last for queue in report["run_queues"])
+    queues = {queue["name"]: _idle_queue(queue["name"], queue["limit"]) | queue for queue in rows}
     # A queue that has no queued or running job leaves memory, so that no node reports it.
     for report in latest_last:
         for failed in report["failed_jobs"]:
@@ -55,6 +53,21 @@ def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
             queue = queues.setdefault(refused["name"], _idle_queue(refused["name"], None))
             queue["refused"] = queue.get("refused", 0) + refused["count"]
     return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
+
+
+def one_for_each_name(rows: Iterable[RunQueueRow]) -> list[RunQueueRow]:
+    """Keep the last row of each queue. A ledger's also counts the jobs that its function's former queue still has."""
+    queues: dict[str, RunQueueRow] = {}
+    ledgers: dict[str, RunQueueRow] = {}
+    for row in rows:
+        row = row.copy()
+        (ledgers if row.pop("is_ledger", False) else queues)[row["name"]] = row
+    for name in ledgers.keys() & queues.keys():
+        ledger = ledgers[name]
+        ledger["running"] += queues[name]["running"]
+        ledger["queued"] += queues[name]["queued"]
+        ledger["oldest_wait_seconds"] = max(ledger["oldest_wait_seconds"], queues[name]["oldest_wait_seconds"])
+    return list((queues | ledgers).values())
 
 
 def _idle_queue(name: str, limit: int | None) -> RunQueueRow:

@@ -110,6 +110,8 @@ class LedgerHead:
         has_old_pause: Whether the function's former queue was paused at the last look.
         old_ids_until: The Unix time until which such rows may have jobs that no search finds.
         has_aliases: Whether it has had an item `keys.ALIAS`.
+        first_stamp: The first that it has taken. Migrated jobs queue with earlier ones.
+        last_old_stamp: The latest of those.
     """
 
     stamp: int = 0
@@ -130,6 +132,8 @@ class LedgerHead:
     has_old_pause: bool = False
     old_ids_until: float = 0.0
     has_aliases: bool = False
+    first_stamp: int = 0
+    last_old_stamp: int = 0
 
     @classmethod
     def read(cls, value: bytes | None) -> Self:
@@ -166,12 +170,16 @@ class LedgerHead:
                 self.has_old_pause,
                 self.old_ids_until,
                 self.has_aliases,
+                self.first_stamp,
+                self.last_old_stamp,
             )
         )
 
     def new_stamps(self, now: float, count: int = 1) -> int:
         """Take consecutive stamps at a Unix time, and return the first."""
         first = max(self.stamp + 1, int(now * SECOND))
+        if not self.stamp:
+            self.first_stamp = first
         self.stamp = first + count - 1
         return first
 

@@ -85,14 +85,21 @@ class JobLines:
 
     # ---- joining a line ----
 
-    def add(self, jobs: Iterable[JobRecord], now: float) -> None:
-        """Queue jobs behind the others of their groups and priorities, and give them their stamps."""
+    def add(self, jobs: Iterable[JobRecord], now: float, unused_stamp: int | None = None) -> None:
+        """Queue jobs behind the others of their groups and priorities, and give them their stamps.
+
+        With `unused_stamp`, those begin there instead, and so may come before others.
+        """
         by_rank: defaultdict[tuple[str, int], list[JobRecord]] = defaultdict(list)
         for job in jobs:
             by_rank[job.group, job.priority].append(job)
         for ranked in by_rank.values():
             for block in batched(ranked, BLOCK_MAX, strict=False):
-                first = self._head.new_stamps(now, len(block))
+                if unused_stamp is None:
+                    first = self._head.new_stamps(now, len(block))
+                else:
+                    first = unused_stamp
+                    unused_stamp += len(block)
                 for stamp, job in enumerate(block, first):
                     job.stamp = stamp
                     self._head.waiting_times.add(stamp)

@@ -17,6 +17,9 @@ from ..ledger.records import BLOCKED, ENDED, FAILED, QUEUED, WAITING, JobRecord,
 from ..ledger.schedule import JobSchedule
 from ..lookup import address_of, derived_id
 
+STAMPS_FOR_OLD_JOBS = 100 * SECOND
+"""So many stamps before a ledger's first are left for the jobs that had been queued before."""
+
 
 class OldJobAdmission:
     """One ledger's side of a transfer.
@@ -40,13 +43,18 @@ class OldJobAdmission:
         records.sort(key=lambda one: (one[1].ended is not None, -one[1].stamp if one[1].ended else one[1].stamp))
         await self._items.load(old.id for _, old in found)
         ended: list[JobRecord] = []
+        queued: list[JobRecord] = []
         for row, job, old in records:
+            if any(other.id == job.id for other in queued):  # It may replace that one, which must be in its line then.
+                self._queue(queued)
+                queued.clear()
             if await self._choose_id(job, row):
                 self._set_values(job, old, row)
                 if job.status in ENDED and not old.is_ending:
                     ended.append(job)
-                else:
-                    await self._enter(job, old, has_slot=row in self.rows_with_slot)
+                elif not await self._enter(job, old, has_slot=row in self.rows_with_slot):
+                    queued.append(job)
+        self._queue(queued)
         await self._list_ended([job for job in ended if self._items.get(job.id) is job])
 
     async def _choose_id(self, job: JobRecord, row: str) -> bool:
@@ -100,25 +108,41 @@ class OldJobAdmission:
         items.changes.update({events_key(job.id, number): page for number, page in enumerate(old.pages)})
         items.save(job)
 
-    async def _enter(self, job: JobRecord, old: OldJob, *, has_slot: bool) -> None:
+    async def _enter(self, job: JobRecord, old: OldJob, *, has_slot: bool) -> bool:
+        """Give a job its status, or return False if it belongs into a line."""
         jobs = self._jobs
         status = job.status
+        due = job.due
         job.status = QUEUED  # It is in no list yet.
+        job.due = None
         if status == FAILED and old.outcome is not None:
             await jobs.fail(job, old.outcome, job.error or "")
         elif status in ENDED:
             jobs.end(job, status)
-        elif status == WAITING and job.due is not None and job.due > jobs.now:
-            jobs.enter(job, WAITING, job.due - jobs.now)
+        elif status == WAITING and due is not None and due > jobs.now:
+            jobs.enter(job, WAITING, due - jobs.now)
         elif status == BLOCKED and not (old.call and jobs.function.fits(old.call)):
             jobs.enter(job, BLOCKED)
-        elif has_slot and status == QUEUED and len(self._head.aside) < ASIDE_MAX:
+        elif has_slot and status != BLOCKED and len(self._head.aside) < ASIDE_MAX:
             job.stamp = self._head.new_stamps(jobs.now)
             self._head.waiting_times.add(job.stamp)
             self._head.aside[job.id] = jobs.now
         else:
             job.error = None if status == BLOCKED else job.error
-            jobs.enter(job, QUEUED)
+            return False
+        return True
+
+    def _queue(self, jobs: list[JobRecord]) -> None:
+        """Queue jobs behind those that have moved earlier, and if possible before all that are new in the ledger."""
+        head = self._head
+        if not jobs:
+            return
+        first = max(head.last_old_stamp + 1, min(jobs[0].stamp, head.first_stamp - STAMPS_FOR_OLD_JOBS))
+        if first + len(jobs) > head.first_stamp:
+            self._jobs.lines.add(jobs, self._jobs.now)
+        else:
+            head.last_old_stamp = first + len(jobs) - 1
+            self._jobs.lines.add(jobs, self._jobs.now, first)
 
     async def _list_ended(self, jobs: list[JobRecord]) -> None:
         """List jobs under the times of their ends. One whose place is taken gets the next that is free."""

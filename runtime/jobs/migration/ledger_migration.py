@@ -121,6 +121,8 @@ class LedgerMigration:
         """Whether the task waits for another node."""
         self._has_queue = False
         """Whether the old queue may still be stored."""
+        self._lacks_front = False
+        """Whether the first jobs of the old queue have yet to move. No new job starts before them."""
         self._has_met_due_row = False
         self._has_walked = False
         """Whether a search has gone through all rows of the function's name, which costs a walk through the store."""
@@ -140,6 +142,7 @@ class LedgerMigration:
         was_beside_old_nodes = self.is_beside_old_nodes  # One may write a row during the reads, and leave.
         has_rows = is_unfinished or await has_old_rows(self._store, self._name)
         if has_rows:
+            self._lacks_front = True
             self._admission.rows_with_slot = {run.row for run in await self._queue.holders()}
         self._note_members()
         if has_rows or was_beside_old_nodes or self.is_beside_old_nodes:
@@ -213,7 +216,8 @@ class LedgerMigration:
 
         # A noted row that is away may have a job that an interrupted downgrade has left in the ledger too.
         is_unknown = not self._is_complete and not self._is_handed_over
-        self._holders.set_old_jobs(Counter(self.pinned.values()), is_unknown=is_unknown or bool(head.old_rows))
+        must_wait = is_unknown or self._lacks_front or bool(head.old_rows)
+        self._holders.set_old_jobs(Counter(self.pinned.values()), is_unknown=must_wait)
         away = {id for id in away if self._jobs.items.get(id) is None}
         self.next_look = self._jobs.now + POLL_INTERVAL if away.intersection(ids) or is_unknown else math.inf
         return away
@@ -397,8 +401,12 @@ class LedgerMigration:
         await self._in_step()
 
         async for runs in self._queue.pages():
-            if free := [run for run in runs if not self._is_away(run.row)]:
-                await self._in_step(run.row for run in free)
+            free = [run for run in runs if not self._is_away(run.row)]
+            await self._in_step(run.row for run in free)
+            if self._lacks_front:
+                self._lacks_front = False
+                self._wake()
+            if free:
                 await self._queue.release([run.ticket for run in free])
             self._must_search |= len(free) < len(runs)
         async for rows, entries in self._other_rows(is_last=not had_pins):
