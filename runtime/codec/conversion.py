@@ -44,9 +44,9 @@ class TypeConversion:
             if len(options) == 1:
                 [(only, value)] = options
                 fitting = [only]
-        if (kind := kind_of(value.__class__)) is not None:
-            return self._record(value, kind)
         annotation = fitting[0] if len(fitting) == 1 else Any
+        if (kind := kind_of(value.__class__)) is not None:
+            return self._record(value, kind, annotation, by)
         if is_typed_dict(annotation):
             declared = self._comparison.annotations_of(annotation)
             return {
@@ -55,12 +55,12 @@ class TypeConversion:
             }
         return self._container(value, annotation, by)
 
-    def _record(self, record: Any, kind: RecordKind) -> Any:
+    def _record(self, record: Any, kind: RecordKind, annotation: Any, by: Declarations) -> Any:
         replaced: dict[str, object] = {}
-        for name, declared in self._comparison.annotations_of(kind.cls).items():
-            if name in kind.names and hasattr(record, name):
+        for name, declared, field_by in self._comparison.fields_of(record, annotation, by):
+            if name in kind.names:
                 old = getattr(record, name)
-                if (new := self.converted(old, declared, ((kind.cls, name),))) is not old:
+                if (new := self.converted(old, declared, field_by)) is not old:
                     replaced[name] = new
         if not replaced:
             return record

@@ -1,7 +1,8 @@
 """Converts the content of a stored record for a class that another library now defines.
 
 Dataclasses and Structs are both stored as a dict of their fields, and a pydantic model as its pickle state, which has
-that dict among its parts. A named tuple is stored without the names of its fields, so it cannot be converted.
+that dict among its parts. A named tuple is stored without the names of its fields, so the decoder first takes
+those from the value's stamp.
 """
 
 from __future__ import annotations

@@ -52,6 +52,8 @@ _VALIDATED_AS: dict[str, tuple[type, ...]] = {
 }
 """The names of pydantic's classes that have no instances, each with the classes of the values that it stands for."""
 
+_IS_AWARE = {"AwareDatetime": True, "NaiveDatetime": False}
+
 FieldOfClass = tuple[type, str]
 """A record class or a `TypedDict`, and the name of one of its fields."""
 
@@ -95,6 +97,8 @@ class TypeComparison:
             stored = f"another {_name_of(cls)}" if is_literal else _name_of(cls)
             if cls is tuple and any(get_origin(one) is tuple for one in alternatives):
                 stored = "a tuple of another length"
+            if cls is datetime and any(getattr(one, "__name__", "") in _IS_AWARE for one in alternatives):
+                stored = f"a datetime {'without' if value.utcoffset() is None else 'with'} a time zone"
             yield TypeDifference(f"{path} is stored as {stored}, but declared as {declared}", by)
         elif cls not in _SCALARS:
             # In a union such as `list[int] | list[str]`, the closest alternative counts.
@@ -103,13 +107,8 @@ class TypeComparison:
     def _inner_differences(self, value: Any, annotation: Any, path: str, by: Declarations) -> Iterator[TypeDifference]:
         cls: type = value.__class__
         if kind_of(cls) is not None:
-            is_generic = self._judges_all and get_origin(annotation) is cls
-            for name, declared in self.annotations_of(cls).items():
-                if hasattr(value, name):
-                    filled = _filled(declared, annotation) if is_generic else declared
-                    # The annotation that gives the type arguments applies to the fields that use them.
-                    field_by = ((cls, name),) if filled is declared else (*by, (cls, name))
-                    yield from self._differences(getattr(value, name), filled, f"{path}.{name}", field_by)
+            for name, declared, field_by in self.fields_of(value, annotation, by):
+                yield from self._differences(getattr(value, name), declared, f"{path}.{name}", field_by)
         elif is_typed_dict(annotation):
             # A dict has no class of its own, so the annotation that has made it a `TypedDict` applies as well.
             for name, declared in self.annotations_of(annotation).items():
@@ -119,6 +118,20 @@ class TypeComparison:
             is_judged = self._judges_all or get_origin(annotation) in _ACCEPTED
             for item, declared, step in item_annotations(value, annotation if is_judged else Any):
                 yield from self._differences(item, declared, path + step, by)
+
+    def fields_of(self, record: Any, annotation: Any, by: Declarations) -> Iterator[tuple[str, Any, Declarations]]:
+        """Yield the name, annotation and declarations of each field of a record that stands at `annotation`."""
+        cls: type = record.__class__
+        is_generic = self._judges_all and get_origin(annotation) is cls
+        # pydantic makes a class for `Page[int]`, whose records load as `Page`.
+        is_model = self._judges_all and _generic_model(annotation) is (_generic_model(cls) or cls)
+        for name, declared in self.annotations_of(cls).items():
+            if hasattr(record, name):
+                filled = _filled(declared, annotation) if is_generic else declared
+                if is_model and (given := self.annotations_of(annotation).get(name, declared)) != declared:
+                    filled = given
+                # The annotation that gives the type arguments applies to the fields that use them.
+                yield name, filled, ((cls, name),) if filled is declared else (*by, (cls, name))
 
     def may_be(self, value: object, annotation: Any) -> bool:
         """Return whether a value may fit an annotation that is no union, regardless of its items and fields."""
@@ -167,6 +180,12 @@ def _filled(hint: Any, generic: Any) -> Any:
         return arguments.get(hint, hint)
     used = getattr(hint, "__parameters__", ()) if get_origin(hint) is not None else ()
     return hint[tuple(arguments[one] for one in used)] if used and arguments.keys() >= set(used) else hint
+
+
+def _generic_model(annotation: Any) -> type | None:
+    """Return ``Page`` for pydantic's ``Page[int]``, and None for anything else."""
+    metadata = vars(annotation).get("__pydantic_generic_metadata__") if isinstance(annotation, type) else None
+    return metadata["origin"] if metadata else None
 
 
 def item_annotations(value: Any, annotation: Any) -> Iterator[tuple[Any, Any, str]]:
@@ -220,6 +239,8 @@ def _may_be_other(value: object, annotation: Any) -> bool:
     if not isinstance(cls, type) or cls in _ACCEPTED:
         return True
     if cls.__name__ in _VALIDATED_AS and cls.__module__.startswith("pydantic."):
+        if cls.__name__ in _IS_AWARE and isinstance(value, datetime):
+            return (value.utcoffset() is not None) is _IS_AWARE[cls.__name__]
         return any(isinstance(value, one) and _may_be_other(value, one) for one in _VALIDATED_AS[cls.__name__])
     return not _has_stored_instances(cls) or isinstance(value, cls)
 

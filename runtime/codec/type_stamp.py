@@ -5,8 +5,10 @@ entry is a hash of *what* is declared, followed by a hash of *how*. A declaratio
 first hash, but with another second one. A union that has only been widened does not count as changed.
 
 A value is converted (see `conversion`), or else refused, only if it does not fit a declaration that has changed. So a
-program whose annotations have never been exact keeps working, whatever else it changes. A value without a stamp is not
-compared at all.
+program whose annotations have never been exact keeps working, whatever else it changes.
+
+A value that has no room for a stamp has its digest, for which the store's `FieldHistory` keeps the stamp. If that lacks
+it, every declaration counts as changed. A value with neither has the first types that the history knows.
 
 A stamp also shows which fields its writer has declared, and so which it has only carried; see `unknown_fields`. The
 type of a carried field is not in the stamp. It counts as changed, unless the `FieldHistory` knows better.
@@ -19,6 +21,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
+import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import product
@@ -34,7 +37,6 @@ from .extensions import Code
 from .field_history import FieldHistory, Version, name_in_history
 from .hints import classes_in
 from .outdated import short_name
-from .record_kind import RecordKind
 from .records import kind_of
 from .type_comparison import (
     Declarations,
@@ -60,6 +62,8 @@ _WIDENED_MAX = 8
 
 _WHOLE = "the value"
 
+_POSITION = "position of "
+
 _FILLED = "with alias arguments: "
 """Starts the text of a declaration's second entry, which it has if it gives arguments to a generic alias.
 
@@ -68,6 +72,16 @@ The first entry omits them, as it does in the stamps of 0.12. Otherwise such a d
 
 _MIGRATE = "Restore the declaration, or raise `schema` and convert the value in `migrate`"
 
+SINCE_HISTORY = b"h"
+"""Ends the stamps of writers that keep a `FieldHistory`. It is shorter than an entry, and so equals none."""
+
+UNKNOWN_STAMP = b"??"
+"""Stands for the stamp of a digest that the history lacks."""
+
+_DIGEST_BYTES = 3
+
+_LOWEST_DIGEST = 1 << 8 * _DIGEST_BYTES
+"""A digest also serves as the maximum length of a deque, so it must never be small; see `result_stamp`."""
 
 _COMPARED_MAX = 64
 """The number of stored stamps whose differences from the present one are remembered."""
@@ -101,6 +115,7 @@ class TypeStamp:
         *,
         covers_whole: bool = True,
         parts: Mapping[str, Any] | None = None,
+        place: str = "",
     ) -> None:
         """Describe a type.
 
@@ -110,24 +125,54 @@ class TypeStamp:
             covers_whole: Whether the annotation itself counts, and not only those of the records in it. It does not
                 for a shared object, which different code may open with different annotations.
             parts: Further annotations, of values that are compared one by one, by the text that stands for each.
+            place: The name under which a `FieldHistory` keeps the annotation itself, if any.
         """
+        self.place = place
         self._parts = parts or {}
         self._annotation = annotation
         self._collections = collections
         self._covers_whole = covers_whole
         self._comparison = TypeComparison()
         self._compared: dict[bytes, tuple[set[bytes], list[_UnstampedField]]] = {}
+        self._first: weakref.WeakKeyDictionary[FieldHistory, bytes] | None = None
 
     @functools.cached_property
     def packed(self) -> bytes:
-        """The stored form."""
+        """The entries."""
         return b"".join(sorted(self._entries))
 
-    @property
-    def packed_without_alias_arguments(self) -> bytes:
-        """The stored form in 0.12, which has no entries for the arguments of generic aliases."""
-        entries = {_entry(what, texts) for what, texts in self._declarations if not what.startswith(_FILLED)}
-        return b"".join(sorted(entries))
+    @functools.cached_property
+    def stored(self) -> bytes:
+        """The entries, with the sign that their writer keeps a `FieldHistory`."""
+        return self.packed + SINCE_HISTORY
+
+    @functools.cached_property
+    def digest(self) -> int:
+        """What a value has in place of a stamp. Its writer must call `FieldHistory.note_stamp`."""
+        return _digest_of(self.packed)
+
+    def of_digest(self, digest: int, history: FieldHistory | None) -> bytes:
+        """Return the stamp that a stored digest stands for."""
+        if digest == self.digest:
+            return self.stored
+        if digest == _digest_of(b""):  # Its writer has declared nothing, so there was nothing to record.
+            return SINCE_HISTORY
+        return UNKNOWN_STAMP if history is None else history.stamps.get(digest, UNKNOWN_STAMP)
+
+    def first_in(self, history: FieldHistory) -> bytes:
+        """Return the entries of these declarations as a history has first known them."""
+        if self._first is None:
+            self._first = weakref.WeakKeyDictionary()
+        if (packed := self._first.get(history)) is None:
+            first = {_hash(_WHOLE, _WHAT_BYTES): history.first_annotation(self.place, _WHOLE)}
+            for cls in self.record_classes:
+                for name in _version_of(cls):
+                    what = _hash(self._type_of((cls, name)), _WHAT_BYTES)
+                    first[what] = history.first_annotation(name_in_history(cls), name)
+            halves = [(entry[:_WHAT_BYTES], entry[_WHAT_BYTES:]) for entry in self._entries]
+            entries = [what + (first.get(what) or how) for what, how in halves]
+            packed = self._first[history] = b"".join(sorted(entries))
+        return packed
 
     @functools.cached_property
     def record_classes(self) -> frozenset[type]:
@@ -145,8 +190,10 @@ class TypeStamp:
     @property
     def versions(self) -> dict[str, Version]:
         """The present version of each record class, for a `FieldHistory`."""
-        kinds = [kind for cls in self.record_classes if (kind := kind_of(cls)) is not None and kind.is_by_name]
-        return {name_in_history(kind.cls): _version_of(kind) for kind in kinds}
+        versions = {name_in_history(cls): version for cls in self.record_classes if (version := _version_of(cls))}
+        if self.place:
+            versions[self.place] = {_WHOLE: _how(self._annotation)}
+        return versions
 
     @functools.cached_property
     def _declarations(self) -> list[tuple[str, list[str]]]:
@@ -189,6 +236,9 @@ class TypeStamp:
                 were_separate = history.were_separate(cls, unknown, missing)
                 if were_separate is None:
                     were_separate = self._was_only_carried(cls, unknown, missing, stored or b"")
+                    # A field that the history has never seen was removed before it began, unless the value is newer.
+                    if not were_separate and is_before_history(stored):
+                        were_separate = history.has_lacked(cls, missing, _fields_of_both(doubt))
                 if not were_separate:
                     remaining.append(doubt._replace(unknown=[unknown], missing=[missing]))
                     break
@@ -209,7 +259,7 @@ class TypeStamp:
     def fitted(
         self,
         value: Any,
-        stored: bytes,
+        stored: bytes | None,
         name: str,
         *,
         packed: bytes = b"",
@@ -221,7 +271,7 @@ class TypeStamp:
 
         Args:
             value: The decoded value. It is not changed.
-            stored: Its stamp.
+            stored: Its stamp, if it has one.
             name: What the error calls the value.
             packed: Its stored form, which tells a carried field from a new one.
             history: That of its store.
@@ -231,6 +281,8 @@ class TypeStamp:
         Raises:
             CodecError: If it would mean something else by today's declarations, and cannot be converted.
         """
+        if not stored or is_before_history(stored):
+            stored = self._completed(stored, history)
         changed = self._changed_since(stored, packed, history)
         if not changed:
             return value
@@ -256,11 +308,23 @@ class TypeStamp:
         with contextlib.suppress(Exception):  # Annotations and attributes can run any code.
             value = TypeConversion(self._comparison, has_changed).converted(value, annotation)
         if misfit := misfit_in(value):
+            if stored == UNKNOWN_STAMP and history is not None:
+                history.note_stale()  # The writer may have started after this node, and its stamp may clear the value.
             raise CodecError(f"{misfit}, and its type has changed since it was saved. {remedy}")
         return value
 
+    def _completed(self, stored: bytes | None, history: FieldHistory | None) -> bytes:
+        """Return the stamp of a value that is older than a history, which stands in for what that lacks."""
+        first = self.packed if history is None else self.first_in(history)
+        if not stored:
+            return first
+        # 0.12 has left the annotation of a collection out of its stamps.
+        return stored + _entry_of(_WHOLE, first) if self.place and not _entry_of(_WHOLE, stored) else stored
+
     def _changed_since(self, stored: bytes, packed: bytes, history: FieldHistory | None) -> set[bytes]:
         """Return the first hash of each declaration that may have been another when a value was stored."""
+        if stored == UNKNOWN_STAMP:
+            return {_hash(what, _WHAT_BYTES) for what, _ in self._declarations if not what.startswith(_POSITION)}
         if (compared := self._compared.get(stored)) is None:
             if len(self._compared) == _COMPARED_MAX:
                 self._compared.clear()
@@ -289,7 +353,11 @@ class TypeStamp:
             class_name = None if is_known else _msgpack.packb(name_in_history(cls))
             # A class gains a label when it becomes a member of a union, and loses it when it becomes the whole type.
             other_label = "" if label else name_in_stamps(cls)
-            for name, how in _version_of(kind).items():
+            for name, how in _version_of(cls).items():
+                if (position := _stamped_position(stored, cls, name)) is not None:  # The class was a named tuple.
+                    if _hash(f"{name_in_stamps(cls)}.{position}", _WHAT_BYTES) + how not in stored_entries:
+                        yield _UnstampedField((cls, name), b"", how, None)
+                    continue
                 is_same = _hash(f"{other_label}.{name}", _WHAT_BYTES) + how in stored_entries
                 if not is_same and _hash(f"{label}.{name}", _WHAT_BYTES) not in declared:
                     yield _UnstampedField((cls, name), _msgpack.packb(name), how, class_name)
@@ -301,13 +369,18 @@ class TypeStamp:
         return f"{self._label(cls)}.{names.index(name) if name in names else name}"  # A tuple's field may be renamed.
 
     def _position_of(self, cls: type, name: str) -> str:
-        return f"position of {self._label(cls)}.{name}"
+        return f"{_POSITION}{self._label(cls)}.{name}"
 
     def _label(self, cls: type) -> str:
         """Return the name of a class. The declared class itself has none, because it may be renamed freely."""
         name = name_in_stamps(cls)
         is_declared = isinstance(self._annotation, type) and name == name_in_stamps(self._annotation)
         return "" if is_declared and not _tuple_fields(cls) else name
+
+
+def is_before_history(stored: bytes | None) -> bool:
+    """Return whether a value with this stamp, or with none, was written by code that kept no `FieldHistory`."""
+    return not stored or len(stored) % _ENTRY_BYTES == 0
 
 
 def had_collection(stored: bytes, name: str) -> bool:
@@ -319,6 +392,19 @@ def has_fields_of(stored: bytes, label: str, names: Iterable[str]) -> bool:
     """Return whether the code that has stored a stamp declared any of these fields, in the class with this label."""
     declared = _declared_in(stored)
     return any(_hash(f"{label}.{name}", _WHAT_BYTES) in declared for name in names)
+
+
+def fields_of_former_tuple(stored: bytes, cls: type) -> dict[int, str]:
+    """Return the fields of a record class by the positions that they had, if a stamp knows it as a named tuple."""
+    positions = {name: _stamped_position(stored, cls, name) for name in _version_of(cls)}
+    return {position: name for name, position in positions.items() if position is not None}
+
+
+def _stamped_position(stored: bytes, cls: type, name: str) -> int | None:
+    what = f"{_POSITION}{name_in_stamps(cls)}.{name}"
+    entry = _entry_of(what, stored)
+    positions = range(len(stored) // _ENTRY_BYTES if entry else 0)
+    return next((position for position in positions if _entry(what, [str(position)]) == entry), None)
 
 
 def had_other_type(stored: bytes, fields: list[str] | None, annotation: Any, former_names: Mapping[type, str]) -> bool:
@@ -348,12 +434,22 @@ def _entry(what: str, alternatives: list[str]) -> bytes:
     return _hash(what, _WHAT_BYTES) + _hash("|".join(alternatives), _HOW_BYTES)
 
 
+def _entry_of(what: str, stamp: bytes) -> bytes:
+    """Return the entry that a stamp has for a declaration, or no bytes."""
+    start = _hash(what, _WHAT_BYTES)
+    return next((entry for entry in _split(stamp) if entry.startswith(start)), b"")
+
+
 def _collection(name: str) -> str:
     return f"collection {name}"
 
 
 def _hash(text: str, size: int) -> bytes:
     return hashlib.blake2b(text.encode(errors="surrogatepass"), digest_size=size).digest()
+
+
+def _digest_of(entries: bytes) -> int:
+    return _LOWEST_DIGEST + int.from_bytes(hashlib.blake2b(entries, digest_size=_DIGEST_BYTES).digest())
 
 
 def _split(stamp: bytes) -> set[bytes]:
@@ -365,13 +461,27 @@ def _declared_in(stamp: bytes) -> set[bytes]:
     return {entry[:_WHAT_BYTES] for entry in _split(stamp)}
 
 
-def _version_of(kind: RecordKind) -> Version:
+def _version_of(cls: type) -> Version:
+    """Return the version of a record class. It is empty unless the fields are stored by name."""
+    kind = kind_of(cls)
+    if kind is None or not kind.is_by_name:
+        return {}
     version = dict.fromkeys(kind.names, b"")
     with contextlib.suppress(Exception):  # An annotation can run any code.
-        for name, annotation in field_annotations(kind.cls).items():
+        for name, annotation in field_annotations(cls).items():
             if name in version:
-                version[name] = _hash("|".join(_alternatives(annotation)), _HOW_BYTES)
+                version[name] = _how(annotation)
     return version
+
+
+def _how(annotation: Any) -> bytes:
+    return _hash("|".join(_alternatives(annotation)), _HOW_BYTES)
+
+
+def _fields_of_both(doubt: Doubt) -> set[str]:
+    """Return the fields of a stored record that its class still has."""
+    kind = kind_of(type(doubt.record))
+    return set() if kind is None else set(kind.names) - set(doubt.missing) - kind.unset().keys()
 
 
 def _has_fields(cls: type) -> bool:

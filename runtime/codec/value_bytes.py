@@ -8,13 +8,16 @@ A `TypeStamp` has no part either, so a value decodes alike with and without one:
 
 * In a map, the first field is written once more, with the stamp as its value. A class name comes before that.
 * In the extension of a record, the stamp is a fourth part, behind the extras.
-* Any other content has no room. Its schema is then *marked*: written as a signed integer, which msgpack otherwise never
-  does. That counts as a stamp without entries.
+* Any other content has no room. Its schema is then written as a float, whose fraction is the stamp's digest.
+
+A schema may instead be *marked*: written as a signed integer, which msgpack otherwise never does. That counts as a
+stamp without entries. Checkpoints have marks of two lengths, and 0.12 has written a short one in place of a digest.
 """
 
 from __future__ import annotations
 
 import functools
+import struct
 from typing import Any, cast
 
 import msgpack
@@ -34,7 +37,8 @@ _MAP_16_MAX = 0xFFFF
 _STR_8 = 0xD9
 _BIN_16 = 0xC5
 _INT_16 = 0xD1
-_INT_16_LIMIT = 1 << 15
+_INT_32 = 0xD2
+FLOAT_64 = 0xCB
 _FIXARRAY = 0x90
 _EMPTY_MAP = bytes([_FIXMAP])
 
@@ -45,6 +49,12 @@ _FIXEXT_LENGTHS = {0xD4: 1, 0xD5: 2, 0xD6: 4, 0xD7: 8, 0xD8: 16}
 _RECORDS = frozenset({Code.DATACLASS, Code.NAMEDTUPLE, Code.MODEL, Code.STRUCT})
 _STAMP_LENGTH_BYTES = 2
 
+_DIGEST_LIMIT = 1 << 25
+_DIGESTED_SCHEMA_LIMIT = 1 << 28
+"""A float has 53 bits for a schema and a digest."""
+
+_FLOAT = struct.Struct(">d")
+
 
 def read_schema(packed: bytes) -> tuple[int, int]:
     """Return the schema of a value, and the offset of its content."""
@@ -53,6 +63,8 @@ def read_schema(packed: bytes) -> tuple[int, int]:
         return packed[1], 2
     if packed[1] == _INT_16:
         return int.from_bytes(packed[2:4]), 4
+    if packed[1] == FLOAT_64:
+        return int(_FLOAT.unpack_from(packed, 2)[0]), 10
     unpacker = _msgpack.Unpacker()
     unpacker.feed(packed[1:10])
     schema = int(unpacker.unpack())
@@ -117,17 +129,32 @@ def with_stamp(packed: bytes, stamp: bytes) -> bytes | None:
     return packed[:content_start] + extension + packed[end:]
 
 
-def with_mark(packed: bytes) -> bytes:
-    """Give a value the stamp without entries."""
+def start_with_digest(schema: int, digest: int) -> bytes:
+    """Return the bytes before the content of a value that has a digest. A huge schema leaves no room for that."""
+    number = schema + digest / _DIGEST_LIMIT if schema < _DIGESTED_SCHEMA_LIMIT else schema
+    return cast("bytes", bytes([_FIXARRAY + 3]) + _msgpack.packb(number))
+
+
+def digest_in(packed: bytes) -> int:
+    """Return the digest in `start_with_digest`, or 0 if a value has none."""
+    return int(_FLOAT.unpack_from(packed, 2)[0] % 1 * _DIGEST_LIMIT) if packed[1] == FLOAT_64 else 0
+
+
+def with_mark(packed: bytes, *, is_long: bool) -> bytes:
+    """Mark the schema of a value, which must be small."""
     schema, content_start = read_schema(packed)
-    if schema >= _INT_16_LIMIT:
-        return packed
-    return b"".join((packed[:1], bytes([_INT_16]), schema.to_bytes(2), packed[content_start:]))
+    marker, length = (_INT_32, 4) if is_long else (_INT_16, 2)
+    return b"".join((packed[:1], bytes([marker]), schema.to_bytes(length), packed[content_start:]))
+
+
+def has_long_mark(packed: bytes) -> bool:
+    """Return whether `with_mark` has given a value the long one."""
+    return packed[1] == _INT_32
 
 
 def stamp_in(packed: bytes) -> bytes | None:
     """Return the stamp that `with_stamp` or `with_mark` has given to a value, if any."""
-    if packed[1] == _INT_16:
+    if packed[1] in (_INT_16, _INT_32):
         return b""
     _, content_start = read_schema(packed)
     count, field_start = _read_map_header(packed, content_start)

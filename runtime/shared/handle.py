@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from ...actors.keys import plain_key
 from ...discovery.partitions.ring import check_key
-from ..durable.rows.value_format import ValueFormat
+from .shared_format import SharedFormat
 
 if TYPE_CHECKING:
     from .shared import Shared
@@ -43,7 +43,7 @@ class Handle:
         self.name = name
         self._shared = shared
         self._what = f"{kind} {name!r}"
-        self._format = ValueFormat(shared, self._what, of, **schema)
+        self._format = SharedFormat(shared, self._what, of, **schema)
 
     def __reduce__(self) -> NoReturn:
         """Raise `TypeError`: a handle is bound to its node."""

@@ -243,16 +243,16 @@ class RowFormat:
 
     @functools.cached_property
     def _stamp_as_reminders(self) -> bytes:
-        return stamp_as_reminders(self._stamp.packed)
+        return stamp_as_reminders(self._stamp.stored)
 
     def stamped(self, payload: bytes, packed: bytes) -> bytes:
         """Return the payload to store, given the result of `pack` and that with its reminders or their pages."""
         if payload is not packed:
             if (paged := pages_of(payload)) is not None:
-                state = with_stamp(packed, self._stamp.packed) or packed
+                state = with_stamp(packed, self._stamp.stored) or packed
                 return with_pages(state, paged.prefix, paged.reminder_count)
             if len(payload) > len(packed):
-                return with_stamp_in_reminders(payload, len(packed) - 1, self._stamp.packed)
+                return with_stamp_in_reminders(payload, len(packed) - 1, self._stamp.stored)
         return b"".join((memoryview(packed)[:-1], self._stamp_as_reminders))  # a slice of bytes would be a copy
 
     def without_own_stamp(self, payload: bytes) -> bytes | None:
@@ -261,8 +261,9 @@ class RowFormat:
         return payload[: -len(ending)] + _NO_REMINDERS if payload.endswith(ending) else None
 
     def has_no_other_stamp(self, payload: bytes) -> bool:
-        """Return whether a well-formed payload was saved under this code's types, or without a stamp."""
-        return stamp_of(payload) in (None, self._stamp.packed)
+        """Return whether a well-formed payload was saved under this code's types, as far as is known."""
+        stamp = stamp_of(payload) or self._stamp.first_in(self._codec.field_history)
+        return stamp in (self._stamp.stored, self._stamp.packed)
 
     def require_collections(self, payload: bytes, schema: int, stored: Collection[str]) -> None:
         """Raise `StoreError` if one of the `stored` collections of a row seems to have been renamed.
@@ -338,7 +339,7 @@ class RowFormat:
         try:
             if doubts:
                 self._stamp.require_no_renaming(doubts, stamp, history)
-            if not stamp or stamp == self._stamp.packed:
+            if stamp in (self._stamp.stored, self._stamp.packed):
                 return state
             return self._stamp.fitted(state, stamp, "state", packed=payload, history=history)
         except CodecError as error:

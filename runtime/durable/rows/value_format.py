@@ -9,7 +9,7 @@ become a union or a base class:
 
 The name is optional, and a dict's value without any field never has it; see `StateForm`.
 
-A value that may hold records also has the `TypeStamp` under which it was written.
+Any value but a scalar also has the `TypeStamp` under which it was written, or its digest.
 """
 
 from __future__ import annotations
@@ -29,11 +29,21 @@ from ...codec.outdated import outdated
 from ...codec.records import kind_of
 from ...codec.state_format import ATTRIBUTES, StateForm
 from ...codec.successors import Carried
-from ...codec.type_stamp import TypeStamp
+from ...codec.type_stamp import SINCE_HISTORY, UNKNOWN_STAMP, TypeStamp
 from ...codec.unknown_fields import Doubt
-from ...codec.value_bytes import class_name_in, read_schema, stamp_in, with_class_name, with_mark, with_stamp
+from ...codec.value_bytes import (
+    FLOAT_64,
+    class_name_in,
+    digest_in,
+    read_schema,
+    stamp_in,
+    start_with_digest,
+    with_class_name,
+    with_stamp,
+)
 
 if TYPE_CHECKING:
+    from ....actors.stored import Stored
     from ...codec.codec import Codec
 
 
@@ -72,7 +82,14 @@ class ValueFormat:
     """Checks, encodes and decodes the values of one shared object or stored collection."""
 
     def __init__(
-        self, holder: HasStore, what: str, of: Any, schema: int = 1, migrate: Callable[[Any, int], Any] | None = None
+        self,
+        holder: HasStore,
+        what: str,
+        of: Any,
+        schema: int = 1,
+        migrate: Callable[[Any, int], Any] | None = None,
+        *,
+        place: str = "",
     ) -> None:
         """Check the options with which the application has declared the object.
 
@@ -82,6 +99,7 @@ class ValueFormat:
             of: The declared type of the values, which may be a union.
             schema: The version under which values are written.
             migrate: Converts a value of an older schema.
+            place: The name under which the store's history keeps the type, for values that have no stamp of it.
         """
         if migrate is not None and not callable(migrate):
             raise TypeError(f"migrate={migrate!r:.100}: it must be a function of the old value and its schema")
@@ -93,18 +111,45 @@ class ValueFormat:
         self._holder = holder
         self._form = StateForm(of, schema)
         self._has_records = any(cls is object or kind_of(cls) is not None for cls in self.classes)
-        self._stamp = TypeStamp(of, covers_whole=False)
+        covers_whole = self._covers_whole()
+        self._stamp = TypeStamp(of, covers_whole=covers_whole, place=place if covers_whole else "")
+
+    @classmethod
+    def of_collection(cls, holder: HasStore, declared: Stored[Any]) -> ValueFormat:
+        """Return the format of a stored list or dict."""
+        place = f"collection {declared.name} of {declared._owner_name}"
+        return cls(holder, f"the stored {declared.name!r}", declared.of, declared.schema, declared.migrate, place=place)
+
+    def _covers_whole(self) -> bool:
+        """Return whether the stamp has the annotation itself. A record or a scalar is checked by its class."""
+        return kind_of(self.of) is None and not _WITHOUT_RECORDS.issuperset(self.classes)
+
+    def _refusal(self, why: str) -> StoreError:
+        """Return the error for a stored value that does not load."""
+        return StoreError(f"{self.what}: {why}", certainty=NOT_SENT)
 
     @functools.cached_property
     def _packed_stamp(self) -> bytes:
         packed: bytes | None
-        if not isinstance(self.of, type):
+        if kind_of(self.of) is None:
             packed = self._stamp.packed
         elif (packed := _packed_stamps.get(self.of)) is None:
             packed = _packed_stamps[self.of] = self._stamp.packed
-        if packed:  # The type of a shared object is not known before its first use.
+        if self._stamp.place:
+            self._holder.store.codec.field_history.note_stamp(self._stamp)
+        elif packed:  # The type of a shared object is not known before its first use.
             self._holder.store.codec.field_history.note((str(self.of), packed), self.of)
         return packed
+
+    @functools.cached_property
+    def _stored_stamp(self) -> bytes:
+        return self._packed_stamp and self._packed_stamp + SINCE_HISTORY
+
+    @functools.cached_property
+    def _start_with_digest(self) -> bytes:
+        if self._packed_stamp:
+            self._holder.store.codec.field_history.note_stamp(self._stamp)
+        return start_with_digest(self.schema, self._stamp.digest)
 
     def pack(self, value: object, key: object = None) -> bytes:
         """Encode a dict's value with its key, or an item, which has none.
@@ -117,7 +162,7 @@ class ValueFormat:
         store = self._holder.store
         if not isinstance(value, self.classes):
             expected = getattr(self.of, "__qualname__", self.of)
-            raise TypeError(f"{self.what} holds {expected}, not {type(value).__qualname__}: {value!r:.100}")
+            raise TypeError(f"{self.what} holds {expected}, not {type(value).__qualname__}")
         try:
             if type(value) is not self.of or not self._form.is_by_fields:
                 packed = store.codec.pack([self.schema, value, key])
@@ -139,8 +184,15 @@ class ValueFormat:
         return packed
 
     def _stamped(self, packed: bytes) -> bytes:
-        stamp = self._packed_stamp
-        return (stamp and with_stamp(packed, stamp)) or with_mark(packed)
+        stamp = self._stored_stamp
+        if stamp and (stamped := with_stamp(packed, stamp)):
+            return stamped
+        _, content_start = read_schema(packed)
+        return self._start_with_digest + packed[content_start:]
+
+    def _stamp_in(self, packed: bytes) -> bytes | None:
+        digest = digest_in(packed)
+        return self._stamp.of_digest(digest, self._holder.store.codec.field_history) if digest else stamp_in(packed)
 
     def unpack(self, packed: bytes) -> tuple[Any, Any]:
         """Return a dict's key and value. Raise `StoreError` if the value does not load as this type and schema."""
@@ -154,17 +206,20 @@ class ValueFormat:
     def load(self, packed: bytes, doubts: list[Doubt], *, has_key: bool) -> tuple[Any, Any]:
         """Return a key and a value like `unpack`. If it has no stamp, `doubts` gets the records that look renamed."""
         key, value = self._decoded(packed, doubts, has_key=has_key)
-        if not doubts and self._packed_stamp in packed:  # Nothing has changed. This spares parsing the value's bytes.
+        # Most values have this code's types, which shows without parsing their bytes.
+        if not doubts and (self._packed_stamp in packed or type(value) in _WITHOUT_RECORDS):
             return key, value
-        stamp = stamp_in(packed)
+        if not doubts and packed[1] == FLOAT_64 and packed.startswith(self._start_with_digest):
+            return key, value
+        stamp = self._stamp_in(packed)
         history = self._holder.store.codec.field_history
         try:
             if doubts:
                 self._stamp.require_no_renaming(doubts, stamp, history)
-            if stamp and not self._needs_migration(packed):
+            if not self._needs_migration(packed):
                 value = self._stamp.fitted(value, stamp, "value", packed=packed, history=history)
         except CodecError as error:
-            raise StoreError(f"{self.what}: {error}", certainty=NOT_SENT) from error
+            raise self._refusal(str(error)) from error
         return key, value
 
     def _needs_migration(self, packed: bytes) -> bool:
@@ -178,7 +233,9 @@ class ValueFormat:
             schema, _ = read_schema(packed)
             form.check_not_newer(schema)
             needs_migration = self.migration is not None and schema < self.schema
-            _, content, key = form.unpack(codec, packed, for_migration=needs_migration, doubts=doubts)
+            _, content, key = form.unpack(
+                codec, packed, for_migration=needs_migration, doubts=doubts, stamp_of=self._stamp_in
+            )
 
             # The content is either the fields of a record, or a finished value.
             class_name = None
@@ -194,6 +251,8 @@ class ValueFormat:
             if not needs_migration and not form.is_by_fields:
                 schema = self.schema  # A class was added to the union, and the schema only keeps older code away.
             value = form.state(content, schema, self, class_name, doubts)
+            if not isinstance(value, self.classes) and not needs_migration:
+                value = self._converted(value)
             if not isinstance(value, self.classes):
                 raise CodecError(
                     f"a stored value is of the type {type(value).__name__}, not of {self.of}; "
@@ -203,7 +262,13 @@ class ValueFormat:
                 self._check_migrated(value, schema)
             return key, value
         except (StoreError, CodecError, TypeError) as error:
-            raise StoreError(f"{self.what}: {error.args[0]}", certainty=NOT_SENT) from error
+            raise self._refusal(error.args[0]) from error
+
+    def _converted(self, value: object) -> object:
+        """Convert a value of another class if that loses nothing. `pack` takes none, so the type must have changed."""
+        with contextlib.suppress(CodecError):
+            return TypeStamp(self.of).fitted(value, UNKNOWN_STAMP, "value")
+        return value
 
     def _check_migrated(self, value: object, schema: int) -> None:
         """Raise `CodecError` if `migrate` has left an outdated record in a value. Encoding the value finds those."""

@@ -62,7 +62,7 @@ async def run_keyed(cell: TransactionalCell, reply_to: IdempotentCall, envelope:
 
     def encode_reply(value: Any) -> Reply:
         """Return what the transaction stores of the handler's result. Raising here undoes the handler's changes."""
-        stamp = ResultStamp.of(envelope.message.function).digest if step is None else 0
+        stamp = result_stamp(cell, method) if step is None else 0
         try:
             reply = _new_reply(cell, key, [reply_to.arguments, value], REPLY_TTL, stamp)
         except CodecError as error:
@@ -120,7 +120,7 @@ async def _run_with_automatic_key(cell: TransactionalCell, reply_to: IdempotentC
 
     def reply_of(value: object) -> Reply:
         try:
-            reply = _new_reply(cell, key, [reply_to.arguments, value], REPLY_TTL)
+            reply = _new_reply(cell, key, [reply_to.arguments, value], REPLY_TTL, result_stamp(cell, method))
         except CodecError:
             return lost_reply()
         return reply if len(reply.reply) <= AUTOMATIC_REPLY_BYTES_MAX else lost_reply()
@@ -193,7 +193,7 @@ def stored_result(
 def result_stamp(cell: TransactionalCell, method: str) -> int:
     """Return the digest to store with a result of the handler of this name."""
     handler = cell.actor_class.actor.messages.get(method)
-    return ResultStamp.of(handler and handler.function).digest
+    return ResultStamp.of(handler and handler.function).noted_in(cell.store.codec.field_history)
 
 
 def stamp_in_reply(decoded: object) -> int:
@@ -229,10 +229,11 @@ async def stored_reply(
     if failure and raises:
         # The mark says that this is the call's outcome, so that the caller does not ask again.
         raise mark_final(rebuild_error(failure[0], cell.store.codec))
-    # A step gets its result as it is, just as it would from its run's history.
+    # A step gets its result as it is. An error would make its workflow act as if the call had failed.
     if raises and not is_step_ask(envelope):
         stamp = ResultStamp.of(envelope.message.function)
-        value = stamp.fitted(value, stamp_in_reply(stored), f"{cell.name}.{envelope.message.name}")
+        call = f"{cell.name}.{envelope.message.name}"
+        value = stamp.fitted(value, stamp_in_reply(stored), call, cell.store.codec.field_history)
     return (value,)
 
 

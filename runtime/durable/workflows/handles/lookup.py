@@ -312,7 +312,7 @@ async def outcome_of(
     def fitted(result: object) -> tuple[Any, BaseException | None]:
         stamp = ResultStamp.of(handler.function)
         try:
-            return stamp.fitted(result, found.result_stamp, f"{cell.name}.{handler.name}"), None
+            return stamp.fitted(result, found.result_stamp, f"{cell.name}.{handler.name}", codec.field_history), None
         except CodecError as error:
             return None, mark_final(error)
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from .....actors.ref import ActorRef
 from .....actors.serialization_marks import masks_result
+from ....codec.result_stamp import ResultStamp
 
 if TYPE_CHECKING:
     from .....actors.messages import Message
@@ -63,6 +64,11 @@ class StepTarget:
     def has_masked_result(self) -> bool:
         """Whether the return annotation of the function or handler hides a part of the result."""
         return masks_result(self.function if self.handler is None else self.handler.function)
+
+    @property
+    def result_stamp(self) -> ResultStamp:
+        """The declared type of the result."""
+        return ResultStamp.of_step(self.function if self.handler is None else self.handler.function)
 
     @property
     def own_key(self) -> str | None:

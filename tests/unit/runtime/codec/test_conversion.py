@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import traceback
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -22,13 +23,14 @@ __all__ = ["undeploy", "undeploy_calls"]
 TYPES = """
 from collections import Counter, OrderedDict, defaultdict
 from collections.abc import Iterable
-from datetime import date, datetime
+from datetime import UTC, date, datetime
 from fractions import Fraction
 class Color(enum.StrEnum): RED = "red"
 class Level(enum.IntEnum): LOW = 0
 class Sku(str): pass
 @dataclass(frozen=True)
 class Box[T]: item: T; count: int = 0
+class Page[T](pydantic.BaseModel): items: list[T]; count: int = 0
 type Many[T] = list[T]
 type Tree[T] = T | list[Tree[T]]
 """
@@ -41,7 +43,12 @@ CONVERTED = [
     ("str", "'red'", "typing.Literal[Color.RED]", "<Color.RED: 'red'>"),
     ("str", "'token'", "pydantic.SecretStr", "SecretStr('**********')"),
     ("Many[str]", "['red']", "Many[Color]", "[<Color.RED: 'red'>]"),
+    ("Box[str]", "Box('red')", "Box[Color]", "Box(item=<Color.RED: 'red'>, count=0)"),
+    ("Page[str]", "Page(items=['red'])", "Page[Color]", "Page(items=[<Color.RED: 'red'>], count=0)"),
     # These fit as they are.
+    ("Page[int]", "Page[int](items=[1])", "Page[float]", "Page(items=[1], count=0)"),
+    ("datetime", "datetime(2030, 1, 2)", "pydantic.NaiveDatetime", "datetime.datetime(2030, 1, 2, 0, 0)"),
+    ("datetime", "datetime(2030, 1, 2, tzinfo=UTC)", "pydantic.AwareDatetime", repr(datetime(2030, 1, 2, tzinfo=UTC))),
     ("Box[int]", "Box(1, 0.5)", "Box[int | str]", "Box(item=1, count=0.5)"),
     ("Box[int]", "Box('sloppy')", "Box[int]", "Box(item='sloppy', count=0)"),
     ("Many[int]", "['sloppy']", "Many[int] | str", "['sloppy']"),
@@ -56,6 +63,10 @@ CONVERTED = [
     ("Counter[str]", "{'sloppy': 1}", "Counter[str] | int", "{'sloppy': 1}"),
 ]
 REFUSED = [
+    ("Page[str]", "Page[str](items=['token'])", "Page[int]"),
+    ("list[Page[str]]", "[Page(items=['token'])]", "list[Page[int]]"),
+    ("datetime", "datetime(2030, 1, 2)", "pydantic.AwareDatetime"),
+    ("datetime", "datetime(2030, 1, 2, tzinfo=UTC)", "pydantic.NaiveDatetime"),
     ("Box[str]", "Box('token')", "Box[int]"),
     ("Many[str]", "['token']", "Many[int]"),
     ("Tree[str]", "[['token']]", "Tree[int]"),
@@ -211,3 +222,38 @@ async def test_a_new_name_that_is_part_of_the_old_one_does_not_hide_a_changed_ty
 async def test_an_inexact_record_still_loads_when_its_place_begins_to_name_its_class() -> None:
     before, after = line() + order("Any", "Line(1.5)"), line() + order("Line")
     assert await read_by({"shop": before}, {"shop": after}) == {"Kept(part=Line(cents=1.5))"}
+
+
+@pytest.mark.parametrize("value", ["[Money({})]", "dict(a=Money({}))"])
+@pytest.mark.parametrize(
+    ("old", "stored", "new"), [("dict", "{}", "defaultdict"), ("datetime", "datetime.max", "date")]
+)
+@simulated
+async def test_a_record_in_a_checkpoint_is_refused_for_any_changed_type(
+    value: str, old: str, stored: str, new: str
+) -> None:
+    money = (
+        "from collections import defaultdict\nfrom datetime import date, datetime\n@dataclass\nclass Money: part: {}"
+    )
+    code = calls.release(("int", money.format(old)), value.format(stored))
+    async with cluster(1, hosts=[code]) as nodes:
+        await nodes.ref(code.Till, 1).write(code.value())
+        code = calls.release(("int", money.format(new)), value.format(stored))
+        await nodes.leave(0)
+        await nodes.start(0, hosts=[code])
+        with pytest.raises(StoreError, match=f"part is stored as {old}"):
+            await nodes.ref(code.Till, 1).read(None)
+        await nodes.ref(code.Till, 1).write(code.value())  # It is inexact, but no type has changed since.
+        assert await nodes.ref(code.Till, 1).read(None) == code.value()
+
+
+@simulated
+async def test_the_error_of_a_model_that_migrate_makes_does_not_show_its_fields() -> None:
+    store = MemoryStore("shop")
+    async with deployed(store, shop=order("str", "'token'")) as (node, shop):
+        await node.ref(shop.Keeper, "state").put()
+    migration = "    schema = 2\n    def migrate(self, old, schema): return Kept(**old)\n"
+    async with deployed(store, shop=order("int | None", head=MODEL) + migration) as (node, shop):
+        with pytest.raises(StoreError, match="migrate raised ValidationError: part") as raised:
+            await node.ref(shop.Keeper, "state").get()
+    assert "token" not in "".join(traceback.format_exception(raised.value))

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
-from collections.abc import Iterable
+from collections.abc import Generator, Iterable
 from typing import Any
 
 import pytest
 
 from ringcast import Node, StoreError
+from ringcast.runtime.codec import type_stamp
 from ringcast.runtime.codec.field_history import VERSIONS_MAX, FieldHistory
+from ringcast.runtime.codec.result_stamp import ResultStamp
+from ringcast.runtime.codec.value_bytes import with_mark, with_stamp
+from ringcast.runtime.durable.rows import value_format
 from ringcast.stores import MemoryStore
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.check.in_memory import check
@@ -60,6 +65,22 @@ def lasting_store() -> MemoryStore:
     store = MemoryStore("shop")
     store.name = "lasting"
     return store
+
+
+@contextlib.contextmanager
+def as_0_12(store: MemoryStore) -> Generator[None]:
+    """Let a block store its values as 0.12 does: without a history, digests, or a stamp of a collection's own type."""
+
+    def stamped(self: Any, packed: bytes) -> bytes:
+        stamp = type_stamp.TypeStamp(self.of, covers_whole=False).packed
+        return (stamp and with_stamp(packed, stamp)) or with_mark(packed, is_long=False)
+
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(store, "name", "memory:")
+        patch.setattr(type_stamp, "SINCE_HISTORY", b"")
+        patch.setattr(value_format.ValueFormat, "_stamped", stamped)
+        patch.setattr(ResultStamp, "noted_in", lambda self, history: 0)
+        yield
 
 
 async def run(store: MemoryStore, code: str, *, saves: bool) -> None:
@@ -171,13 +192,61 @@ async def test_a_checkpoint_loads_after_separate_changes() -> None:
                 assert (await nodes.ref(shop.Kept, "ann").read())["visits"] == visits
 
 
+@pytest.mark.parametrize(("releases", "loads"), [("", True), ("other", True), ("phone", False), ("fax", False)])
+@simulated
+async def test_an_idle_value_of_0_12_loads_if_a_release_has_had_neither_field(releases: str, *, loads: bool) -> None:
+    store = lasting_store()
+    with as_0_12(store):
+        await run(store, source(["fax"]), saves=True)
+    assert await after(releases, store) == [{"visits": 1, "phone": 0} if loads else None] * len(HOLDERS)
+
+
+async def join(nodes: Any, number: int, fields: list[str], *, saves: bool = False) -> None:
+    """Start a node of a release with these fields."""
+    with imported(shop=source(fields)) as shop:
+        await nodes.start(number, hosts=["shop"])
+        for holder in HOLDERS if saves else ():
+            await nodes.ref(getattr(shop, holder), "ann").save()
+        await asyncio.sleep(1)
+
+
+# "+fax" starts a node with that field, "!" saves the values, and "-0" stops the node that was started first.
+@pytest.mark.parametrize(
+    ("steps", "loads"),
+    [
+        ("+ -0 +fax! + -2 -1", False),
+        ("+ -0 +fax! + +phone -1 -3 -2", False),
+        ("+ -0 +fax! + +fax -1 -2 -3", False),
+        ("+ -0 +fax! + -1 -2", True),
+    ],
+    ids=["old code runs briefly", "it outlasts the renaming", "it outlasts a restart", "a rollback"],
+)
+@simulated
+async def test_old_code_counts_only_when_it_has_replaced_the_release(steps: str, *, loads: bool) -> None:
+    store = lasting_store()
+    async with cluster(5, store=store, hosts=[]) as nodes:
+        for number in range(1, 5):  # The first stays, as the node of another service would.
+            await nodes.leave(number)
+        started = 0
+        for step in steps.split():
+            if step.startswith("+"):
+                started += 1
+                await join(nodes, started, step.strip("+!").split(), saves="!" in step)
+            else:
+                await nodes.leave(int(step[1:]) + 1)
+                await asyncio.sleep(1)
+    async with deployed(store, shop=source(["phone"])) as (node, shop):
+        assert await read(node, shop) == [{"visits": 1, "phone": 0} if loads else None] * len(HOLDERS)
+
+
 def test_a_history_stays_short() -> None:
     history = FieldHistory()
     for field in "abcbcbcb":
-        history.versions |= history.extended({"Profile": {field: b""}})
+        history.add_start("Profile", {field: b""})
+        history.add_takeover("Profile", {field: b""})
     assert ["".join(version) for version in history.versions["Profile"]] == list("abccb")
     for number in range(2 * VERSIONS_MAX):
-        history.versions |= history.extended({"Profile": {str(number): b""}})
+        history.add_start("Profile", {str(number): b""})
     assert len(history.versions["Profile"]) == VERSIONS_MAX
 
 

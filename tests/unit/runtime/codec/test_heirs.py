@@ -145,3 +145,50 @@ async def test_two_classes_may_be_renamed_at_once_while_their_place_is_widened()
     before = TWO + order("tuple[Line, Fee]", "(Line(5), Fee(7))")
     after = line("Item") + line("Surcharge") + order("tuple[Item, Surcharge] | str")
     assert await read_by({"shop": before}, {"shop": after}) == {"Kept(part=(Item(cents=5), Surcharge(cents=7)))"}
+
+
+TUPLE = "class {}(NamedTuple):"
+
+
+@pytest.mark.parametrize("head", [DATACLASS, MODEL, STRUCT])
+@simulated
+async def test_a_named_tuple_becomes_another_record_by_the_names_of_its_fields(head: str) -> None:
+    before = line(head=TUPLE, fields="cents: int; count: int") + order("Line", "Line(9, 2)", TUPLE)
+    after = line(head=head, fields="count: int; cents: int; note: str = ''") + order("Line | None", head=head)
+    [found] = await read_by({"shop": before}, {"shop": after})
+    assert all(part in found for part in ("Kept(part=Line(", "count=2", "cents=9", "note=''"))
+
+
+@pytest.mark.parametrize(("fields", "why"), [("price: int = 0", "not a named tuple"), ("cents: str", "stored as int")])
+@simulated
+async def test_a_former_named_tuple_hides_no_other_change(fields: str, why: str) -> None:
+    before = line(head=TUPLE) + order("Line", "Line(9)")
+    assert all(why in error for error in await read_by({"shop": before}, {"shop": line(fields=fields) + order("Line")}))
+
+
+COMPUTED = """
+@dataclass({})
+class Line:
+    cents: int
+    factor: dataclasses.InitVar[int] = 2
+    twice: int = field(init=False)
+    def __post_init__(self, factor): self.compute(factor)
+    def compute(self, factor): object.__setattr__(self, "twice", self.cents * factor)
+"""
+
+
+@pytest.mark.parametrize("options", ["", "frozen=True, slots=True"])
+@simulated
+async def test_a_new_field_is_computed_by_post_init(options: str) -> None:
+    before, after = line() + order("Line", "Line(9)"), COMPUTED.format(options) + order("Line")
+    assert await read_by({"shop": before}, {"shop": after}) == {"Kept(part=Line(cents=9, twice=18))"}
+
+
+@simulated
+async def test_post_init_does_not_convert_a_field_twice() -> None:
+    store = MemoryStore("shop")
+    async with deployed(store, shop=line() + order("Line", "Line(900)")) as (node, shop):
+        await node.ref(shop.Keeper, "state").put()
+    converting = COMPUTED.format("").replace("self.compute(", "self.cents *= 100; self.compute(")
+    async with deployed(store, shop=converting + order("Line")) as (node, shop):
+        assert vars((await node.read(node.ref(shop.Keeper, "state"))).part) == {"cents": 900}

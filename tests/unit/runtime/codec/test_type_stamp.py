@@ -8,7 +8,6 @@ from datetime import datetime
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple, TypedDict
 
-from ringcast.runtime.codec.result_stamp import ResultStamp
 from ringcast.runtime.codec.type_stamp import TypeStamp
 from ringcast.types import ActorKey, RunStatus
 
@@ -53,8 +52,4 @@ type Many[T] = list[T]
 
 
 def test_a_generic_alias_has_not_changed_since_0_12_which_omits_its_arguments() -> None:
-    def numbers() -> Many[int]:
-        return []
-
     assert TypeStamp(Many[int]).fitted(["inexact"], bytes.fromhex("68c538b971"), "value") == ["inexact"]
-    assert ResultStamp(numbers).fitted(["inexact"], 31300355, "numbers") == ["inexact"]

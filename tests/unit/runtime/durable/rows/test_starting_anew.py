@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from pathlib import Path
 from typing import Any
@@ -49,3 +50,23 @@ async def test_it_does_not_suggest_discarding_what_newer_code_uses() -> None:
         with pytest.raises(StoreError, match="deploy that code") as raised:
             await node.ref(shop.Keeper, "state").get()
     assert "anew" not in str(raised.value)
+
+
+@simulated
+async def test_a_shared_dict_and_a_queue_name_what_clears_them() -> None:
+    store = MemoryStore("shop")
+    async with deployed(store, shop=OLD) as (node, shop):
+        await node.dict("kept", shop.Kept).set("k", shop.VALUE)
+        await node.queue("to do", shop.Kept).put(shop.VALUE)
+    async with deployed(store, shop=NEW) as (node, shop):
+        values, queue = node.dict("kept", shop.Kept), node.queue("to do", shop.Kept, tries=1)
+        with pytest.raises(StoreError, match=re.escape("`await node.dict('kept').clear()`")) as raised:
+            await values.get("k")
+        await node.dict("kept").clear()
+        assert await values.get("k") is None
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(5), queue.take():
+                pass
+        [failed] = [one async for one in queue.failed()]
+    assert "`ringcast queue clear 'to do'` and `ringcast queue drop 'to do' --all`" in failed.error
+    assert "paid" not in f"{raised.value} {failed.error}"
