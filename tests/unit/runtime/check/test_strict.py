@@ -142,7 +142,7 @@ async def check_as(stored: list[Batch], version: str, *words: str, node: str = "
     ("version", "node", "kinds"),
     [
         ("v1", "complete", []),
-        ("v2", "complete", ["type"] * 4),
+        ("v2", "complete", ["type", "collection", "type", "type"]),
         ("v6", "complete", ["state"]),
         ("v3", "complete", ["collection"]),
         ("v5", "without_provider", ["provider"] * 2),
