@@ -161,7 +161,7 @@ async def test_read_only_handlers_do_not_save(book: Book) -> None:
 
 async def test_a_state_of_another_type_is_refused(book: Book) -> None:
     await book.add(1)
-    with pytest.raises(TypeError, match=r"self\.state was set to 'text'"):
+    with pytest.raises(TypeError, match=r"self\.state was set to a value of the type str"):
         await book.replace("text")
     assert await book.nothing() == 1
     with pytest.raises(CodecError, match=r"its state cannot be stored: self\.state\[.*\]\[0\] cannot travel"):

@@ -47,7 +47,7 @@ async def test_update_stores_a_new_value_but_not_an_item_that_was_added_or_remov
 async def test_a_result_is_never_dropped_in_silence(node: Node) -> None:
     counts: Dict[str, Any] = node.dict("counts", int)
     await counts.set("k", 10)
-    with pytest.raises(TypeError, match=r"dict 'counts'.*11\.0"):
+    with pytest.raises(TypeError, match=r"dict 'counts' holds int, not float"):
         await counts.transform("k", lambda n: n * 1.1)
     assert [await counts.mutate("k", lambda n: n * 2), await counts.transform("k", lambda n: n + 1)] == [20, 11]
     dicts: Dict[str, Any] = node.dict("dicts", dict[str, Any])
