@@ -399,7 +399,8 @@ class JobAttempt:
             follow_ups = [self._encode_follow_up(one) for one in self._follow_ups]
         except (CodecError, StoreError) as error:
             return self._failed(error, None)
-        return AttemptResult(DONE, encoded, result_stamp=self.function.result_stamp.digest, follow_ups=follow_ups)
+        stamp = self.function.result_stamp.noted_in(self._store.codec.field_history)
+        return AttemptResult(DONE, encoded, result_stamp=stamp, follow_ups=follow_ups)
 
     def _encode_result(self, value: object) -> bytes:
         codec = self._store.codec

@@ -178,7 +178,8 @@ class JobFinder:
             return None, mark_final(rebuild_error(decode(outcome), self.codec))
         try:
             [result] = self.codec.unpack_stored(outcome, value_at=0)
-            return self.function.result_stamp.fitted(result, record.result_stamp, f"the job {cell.name}"), None
+            stamp = self.function.result_stamp
+            return stamp.fitted(result, record.result_stamp, f"the job {cell.name}", self.codec.field_history), None
         except CodecError as error:
             return None, mark_final(error)
 

@@ -189,7 +189,8 @@ class JobRunner:
         if function.limit < math.inf or function.device is not None or not is_brief:
             return 0
         places = [one.place for one in self.attempts.values() if one.result is None and one.place is not None]
-        running = sum(place.has_turn for place in places) + sum(place.has_turn for place in self._places)
+        brief_since = monotonic() - BRIEF_SECONDS
+        running = sum(place.has_turn and (place.began or math.inf) > brief_since for place in (*places, *self._places))
         return max(running - sum(not place.has_turn for place in places), 0)
 
     def _leave_places(self) -> None:

@@ -213,6 +213,8 @@ class JobHolders:
 
     async def grant(self, exchange: JobExchange, view: View) -> list[tuple[Any, ...]]:
         """Give a node as many jobs as it has room for. Return the `JobGrant`s."""
+        if self._jobs.has_returns:
+            return []  # Later jobs would overtake them. The answer's offer makes the node ask again.
         wanted = int(min(exchange.room, self.free_slots, self._allowance(exchange.node)))
         takes_suspect = exchange.takes_suspect
         grants: list[tuple[Any, ...]] = []

@@ -141,6 +141,11 @@ class JobLifecycle:
         """Return a job that was held to its former place."""
         self._returns.append(job)
 
+    @property
+    def has_returns(self) -> bool:
+        """Whether jobs were handed back, and are in their lines only after the next write."""
+        return bool(self._returns)
+
     def end(self, job: JobRecord, status: RunStatus) -> None:
         """End a job that is in no line. One that has failed waits for an operator, or for a caller to get its error."""
         self.enter(job, status, None if status == FAILED else self.function.keep)

@@ -314,7 +314,7 @@ def test_urgent_calls_do_not_wait_for_a_batch_of_jobs_that_compute(wait: float) 
 @simulated
 async def test_a_backlog_of_jobs_waits_in_the_store_and_lets_other_messages_pass() -> None:
     async with cluster(1, hosts=[__name__]) as c:
-        await c.degrade_store(delay=0.05)
+        await c.degrade_store(delay=0.4)
         session = FakeTables[int]()()
         for number in range(1500):
             await c.send(session, on_loop, number, 100)
