@@ -23,7 +23,7 @@ from ..workers.jobs.job_line import device_of
 from .found_job import FoundJob
 from .ledger.keys import JobList, is_job_id
 from .ledger.lifecycle import STEP_NAME
-from .ledger.records import BLOCKED, DONE, ENDED, FAILED, QUEUED, WAITING, decode
+from .ledger.records import BLOCKED, CANCELLED, DONE, ENDED, FAILED, QUEUED, WAITING, decode
 from .listing import JobListing, ids_of, matches, newest_jobs, place_of
 
 if TYPE_CHECKING:
@@ -270,6 +270,8 @@ def _why_not_retried(job: FoundJob, step: str | None) -> str | None:
     if record.status not in ENDED:
         advice = "; to make its next attempt now, add --status waiting" if record.listed_in is JobList.RETRYING else ""
         return f"the run is {job.status}; only one that has failed or ended can be retried{advice}"
+    if record.status == CANCELLED:
+        return "the job is cancelled, and a retry does not undo that; to run it, enqueue it again"
     if step not in (None, STEP_NAME):
         return f"the run has no step {step!r:.100}; a job has only {STEP_NAME!r}"
     if step is None and record.status != FAILED:

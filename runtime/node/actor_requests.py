@@ -172,7 +172,8 @@ class ActorRequests:
         if what == "state":
             if job is None:
                 return {"stored": False}
-            content = {"state": None, "reminders": [], "runs": {"count": 1, "first": [jobs.described(job)]}}
+            runs = {"count": 1, "first": [jobs.described(job)]}
+            content: dict[str, Any] = {"state": None, "reminders": [], "runs": runs}
             return {"stored": True, "schema": JobActor.schema, "bytes": 0, "content": json.dumps(content)}
         if what == "delete state" and job is not None and job.status != "failed":
             raise StoreError(f"the job is {job.status}; end it with `ringcast runs cancel {job.record.id}`")

@@ -73,7 +73,7 @@ async def test_an_approval_is_shown_as_text_and_fits_the_page() -> None:
             assert (line.inner_text().count(MARKUP), page.locator("img").count()) == (2, 0)
             assert page.evaluate("document.documentElement.scrollWidth <= window.innerWidth")
 
-    config = NodeConfig(task_slots=0, drain_timeout=0.5)
+    config = NodeConfig(task_slots=0, drain_timeout=0.5, dashboard_values=True)
     async with Node(cluster=new_cluster(), discovery=[], store="memory:", http=address, config=config) as node:
         run = await start(node.ref(Import, "a").confirm)
         while not await run.approvals():  # noqa: ASYNC110

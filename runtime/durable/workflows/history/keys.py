@@ -172,7 +172,8 @@ def place_at(time: float) -> str:
 
 def time_of_place(place: str) -> float:
     """Return the Unix time in an `IndexEntry.place`."""
-    return (_LAST_MICROSECOND - int(place[:_AGE_DIGITS], 16)) / 1e6
+    microseconds: int = _LAST_MICROSECOND - int(place[:_AGE_DIGITS], 16)
+    return microseconds / 1e6
 
 
 def listed_after(status: str, place: str) -> str:
