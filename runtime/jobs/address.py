@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import (
     MAYBE_EXECUTED,
-    NOT_SENT,
     ApprovalClosed,
     CodecError,
     NotAllowed,
@@ -255,7 +254,7 @@ class JobAddressCell(Cell):
                 id, request = parsed
                 if request.force and key_prefix_of(call) != MEMBER:
                     what = f"{self.name}: only a full member or an operator may cancel a job with force=True"
-                    raise NotAllowed(what, certainty=NOT_SENT)
+                    raise NotAllowed(what)
                 return await finder.change(await finder.require(id), "force" if request.force else "cancel")
             case "approvals", [id]:
                 await finder.require(id)

@@ -81,7 +81,7 @@ def _write_like_last(cell: TransactionalCell, table: RunTable) -> Write | None:
     # The workflows are one participant in the actor's transactions. Any other, such as an outbox, may add to the write.
     has_other_features = len(cell.participants) > 1
     # The write also says when the row is next due. That changes when the runs go idle, or the last one ends or fails.
-    changes_wakeup = table.staged_wakeup is not None or not table.will_have_runs or table.will_all_be_stopped
+    changes_wakeup = table.staged_wakeup is not None or not table.will_have_runs or table.will_all_be_failed
     if has_other_features or changes_wakeup:
         return None
     return table.with_entries(cell.row.next_write_like(last, tuple(items.changes.items())))
