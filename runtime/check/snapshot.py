@@ -18,7 +18,6 @@ from ..durable.access.moved_classes import StoredNames
 from ..durable.rows.row_items import Item
 from ..durable.rows.row_owners import ProjectClaims, owner_of_row
 from ..durable.workflows.history.keys import KEPT
-from ..jobs.ledger.keys import HEAD, function_of_row
 from ..stores.interfaces import RECEIPT
 from ..stores.transfer import Batch, Table, TransferSource
 
@@ -80,9 +79,6 @@ class StoreSnapshot:
             self._file.executemany("INSERT INTO rows VALUES (?, ?, ?, ?, ?)", rows)
             self.row_count += len(rows)
         elif batch.table is Table.ITEMS:
-            for row, key, value in batch.records:
-                if key == HEAD and function_of_row(row) is not None:
-                    self.names.add_ledger(row, value)
             items = [(row, key, value) for row, key, value in batch.records if not key.startswith((KEPT, RECEIPT))]
             self._file.executemany("INSERT INTO items VALUES (?, ?, ?)", items)
 

@@ -30,10 +30,9 @@ from ....actors.job_target import SCHEDULE, has_default_name, is_job_class
 from ....actors.naming import MAIN_MODULES, main_module_name
 from ...activation.placement.class_names import by_value_class, stored_name
 from ...activation.placement.traits import traits_of
-from ...jobs.ledger.head import LedgerHead
-from ...jobs.ledger.keys import HEAD, LEDGER_CLASS, JobList, function_of_row
 from ...stores import Claim, IndexStore
 from ...stores.interfaces import RECEIPT
+from ..rows.ledger_rows import LEDGER_CLASS, WITH_OPEN_JOBS, function_of_row
 from ..rows.row_format import is_only_head
 from ..rows.row_items import ONLY_FAILED
 from ..rows.row_names import actor_of_row, class_of_row, row_id
@@ -97,20 +96,16 @@ class StoredNames:
         """Take note of a row."""
         name, key = actor_of_row(row) or (class_of_row(row), None)
         self.seen.add(key if name in _RECORDS_OF_NAMES and isinstance(key, str) else name)
-        if payload is None or name in self.with_data or name == LEDGER_CLASS:
+        if payload is None or name in self.with_data:
             return
-        if is_only_head(payload):
+        if name == LEDGER_CLASS:
+            if payload == WITH_OPEN_JOBS and isinstance(key, str):
+                self.with_data.setdefault(key, True)
+        elif is_only_head(payload):
             if due != ONLY_FAILED:  # A failed job has ended.
                 self.with_data[name] = True
         elif key != SCHEDULE:  # A job has no state, apart from its schedule, which the new name starts again.
             self.with_data[name] = False
-
-    def add_ledger(self, row: str, stored_head: bytes | None) -> None:
-        """Take note of the head of a ledger. Its failed jobs have ended, and its schedule starts again."""
-        head = LedgerHead.read(stored_head)
-        has_open_jobs = head.waiting_times.periods or head.grants() or head.counts.keys() - {JobList.FAILED}
-        if (function := function_of_row(row)) is not None and (has_open_jobs or head.outgoing):
-            self.with_data.setdefault(function, True)
 
     def former_names(self, actor: ActorType) -> list[str]:
         """Return the names with data that a class may have had. There are none if the store knows its own."""
@@ -217,14 +212,8 @@ async def _search(store: IndexStore, wanted: dict[str, ActorType], names: Stored
                 candidates.append(row)
         if names.seen.issuperset(wanted):
             break
-        await _read_ledgers(store, list(filter(function_of_row, candidates)), names)
-        await _read_until_data(store, [row for row in candidates if class_of_row(row) != LEDGER_CLASS], names)
+        await _read_until_data(store, candidates, names)
     return count
-
-
-async def _read_ledgers(store: IndexStore, rows: list[str], names: StoredNames) -> None:
-    for found in await store.read_rows(rows, HEAD) if rows else ():
-        names.add_ledger(found.id, found.item)
 
 
 async def _read_until_data(store: IndexStore, rows: list[str], names: StoredNames) -> None:

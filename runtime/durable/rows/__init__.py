@@ -8,6 +8,7 @@ The row:
 * `row_names` converts between an actor and the name of its row.
 * `row_format` encodes the payload. `comparison` checks a large state for changes without blocking the event loop.
 * `reminder_table` has the reminders, and `agenda` is the priority queue that orders them.
+* `ledger_rows` tells the rows of jobs' ledgers from those of actors.
 * `work` reads from a payload why its row may be due.
 
 Its items:

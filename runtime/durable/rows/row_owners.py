@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, NamedTuple
 
 from ....discovery.partitions.groups import BUILT_IN
-from ...jobs.ledger.keys import LEDGER_CLASS, function_of_row
+from .ledger_rows import LEDGER_CLASS, function_of_row
 from .row_names import actor_of_row, class_of_row, row_prefixes
 
 _SHARED_OBJECTS = {"ringcast:Dict": "dict", "ringcast:Queue": "queue", "ringcast:Log": "topic"}

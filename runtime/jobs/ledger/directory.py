@@ -9,8 +9,8 @@ from ringcast.errors import ConfigError
 
 from ...durable.access import scan
 from ...durable.indexes.entries import index_id
+from ...durable.rows.ledger_rows import LEDGER_CLASS, function_of_row
 from ...durable.workflows.history.keys import digest
-from .keys import LEDGER_CLASS, function_of_row
 
 if TYPE_CHECKING:
     from ...durable.access.node_store import NodeStore

@@ -175,6 +175,13 @@ class LedgerHead:
             )
         )
 
+    @property
+    def has_open_jobs(self) -> bool:
+        """Whether any job or follow-up has yet to run."""
+        if self.waiting_times.periods or self.outgoing or self.counts.keys() - {JobList.FAILED}:
+            return True
+        return any(holder.jobs for holder in self.holders.values())
+
     def new_stamps(self, now: float, count: int = 1) -> int:
         """Take consecutive stamps at a Unix time, and return the first."""
         first = max(self.stamp + 1, int(now * SECOND))

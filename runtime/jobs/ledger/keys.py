@@ -21,10 +21,8 @@ import enum
 import re
 
 from ....actors.job_target import KEYED_PREFIX
-from ...durable.rows.row_names import actor_of_row, row_id
-
-LEDGER_CLASS = "ringcast:Jobs"
-"""Stands for the class in the name of a ledger's row, whose key is the function's name."""
+from ...durable.rows.ledger_rows import LEDGER_CLASS
+from ...durable.rows.row_names import row_id
 
 HEAD = "h"
 RECORD = "j"
@@ -68,15 +66,6 @@ COUNTED_LISTS = (JobList.DELAYED, JobList.RETRYING, JobList.BLOCKED, JobList.FAI
 def ledger_row(function: str) -> str:
     """Return the row of the function that has this stored name."""
     return row_id(LEDGER_CLASS, function)
-
-
-def function_of_row(row: str) -> str | None:
-    """Return the stored name of the function whose ledger a row is, or None if it is no ledger."""
-    match actor_of_row(row):
-        case class_name, str(function) if class_name == LEDGER_CLASS:
-            return function
-        case _:
-            return None
 
 
 def is_job_id(text: object) -> bool:

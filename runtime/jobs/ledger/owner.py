@@ -17,6 +17,7 @@ from ringcast._timing.clock import monotonic
 from ringcast._timing.yielding import pause
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, RingcastError, StoreError, Unreachable
 
+from ...durable.rows.ledger_rows import WITH_OPEN_JOBS, WITHOUT_OPEN_JOBS
 from ...flow.wakeup import Signal
 from ...stores import Write, enqueued_items
 from ..migration.ledger_migration import LedgerMigration
@@ -30,7 +31,7 @@ from .keys import GROUP, HEAD, JobList
 from .lifecycle import JobLifecycle
 from .lines import JobLines
 from .outgoing import OutgoingDeliveries
-from .records import CANCELLED, ENDED, JobRecord, NewJob, decode, encode
+from .records import CANCELLED, ENDED, JobRecord, NewJob, decode
 from .schedule import JobSchedule
 from .sent_jobs import SentJobs
 
@@ -38,9 +39,6 @@ if TYPE_CHECKING:
     from ....discovery.member import View
     from ..function import HostedFunction
     from ..service import JobService
-
-PAYLOAD = encode([1, None, []])
-"""The payload of a ledger's row. All its state is in items, which are all that a reader needs."""
 
 WATCH_SECONDS = 10.0
 """For how long one request waits for news of a job."""
@@ -479,7 +477,7 @@ class JobLedger:
             self._version,
             os.urandom(16),
             1,
-            PAYLOAD,
+            WITH_OPEN_JOBS if self._head.has_open_jobs else WITHOUT_OPEN_JOBS,
             items=tuple(items.items()),
             index_id=index,
             entries=tuple(entries.items()),

@@ -28,6 +28,7 @@ from ...durable.access.release_mark import check_release
 from ...durable.access.store_use import begin_use
 from ...durable.access.store_user import NOBODY, StoreUser, ledger_use
 from ...durable.outbox.message import OutboxMessage
+from ...durable.rows.ledger_rows import LEDGER_CLASS, WITH_OPEN_JOBS, function_of_row
 from ...durable.rows.row_format import split_head
 from ...durable.rows.row_items import AFTER_FAILED, AFTER_PARKED, OUTBOX, Extent
 from ...durable.rows.row_names import row_id, row_prefixes
@@ -39,11 +40,10 @@ from ..ledger.directory import DIRECTORY
 from ..ledger.head import SECOND, LedgerHead, add_count
 from ..ledger.holders import JobHolders
 from ..ledger.items import LedgerItems
-from ..ledger.keys import GROUP, HEAD, LEDGER_CLASS, PARCEL, RECORD, events_key, function_of_row, is_job_id
+from ..ledger.keys import GROUP, HEAD, PARCEL, RECORD, events_key, is_job_id
 from ..ledger.lifecycle import JobLifecycle
 from ..ledger.lines import JobLines
 from ..ledger.outgoing import FUNCTION, outgoing_prefix, stage_follow_up
-from ..ledger.owner import PAYLOAD
 from ..ledger.records import CANCELLED, WAITING, JobRecord, NewJob, decode
 from .old_forms import actor_key_of
 from .old_rows import OWNER, PATIENCE, OldRows
@@ -186,7 +186,7 @@ class _LeavingLedger:
         args, kwargs, _ = self._rows.codec.unpack_stored(call, for_migration=True)
         return args, kwargs
 
-    async def _write(self, payload: bytes | None = PAYLOAD) -> None:
+    async def _write(self, payload: bytes | None = WITH_OPEN_JOBS) -> None:
         self._jobs.stage()
         changes = self._items.take_changes()
         changes[HEAD] = None if payload is None else self._head.encoded()

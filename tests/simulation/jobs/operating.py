@@ -10,7 +10,8 @@ from typing import Any, NamedTuple
 from ringcast import Actor, handler
 from ringcast.actors.actor import actor_type
 from ringcast.actors.signatures import why_not_bound
-from ringcast.runtime.jobs.ledger.keys import LEDGER_CLASS, JobList
+from ringcast.runtime.durable.rows.ledger_rows import LEDGER_CLASS
+from ringcast.runtime.jobs.ledger.keys import JobList
 from ringcast.runtime.jobs.ledger.owner import JobLedger
 from ringcast.runtime.reports.run_queues import run_queues_in
 from ringcast.runtime.transport import rpc
