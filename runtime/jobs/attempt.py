@@ -93,6 +93,7 @@ class JobAttempt:
         items: What it has emitted since its last saved report, encoded.
         saved_items: How many items it had emitted before those.
         result: How it has ended.
+        is_stopped: Whether `stop` has cancelled it.
         django_task: For a task queue, the path of the function that it runs.
     """
 
@@ -117,7 +118,7 @@ class JobAttempt:
         self._store = runner.store
         self._job = function.job
         self._has_started = False
-        self._is_stopped = False
+        self.is_stopped = False
         self._times: list[int] = []
         self._emitted_bytes = 0
         self._reservation: Reservation | None = None
@@ -136,8 +137,8 @@ class JobAttempt:
 
     def stop(self) -> None:
         """Cancel it, once. It then ends without using a try."""
-        if not self._is_stopped and self.result is None:
-            self._is_stopped = True
+        if not self.is_stopped and self.result is None:
+            self.is_stopped = True
             if self._has_started:
                 self.task.cancel()
 
@@ -153,7 +154,7 @@ class JobAttempt:
         self._has_started = True
         result = _HANDED_BACK
         try:
-            if not self._is_stopped:
+            if not self.is_stopped:
                 result = await self._prepare_and_call()
         except RingcastError:
             # The node has no lease or no store, or is stopping. That is no fault of the job.
@@ -292,7 +293,7 @@ class JobAttempt:
             finally:
                 self._times.append(int(unix_time() * 1000))
         except asyncio.CancelledError as cancelled:
-            if self._is_stopped or host.ended is not None or host.runners.is_closed:
+            if self.is_stopped or host.ended is not None or host.runners.is_closed:
                 return _HANDED_BACK
             if self.task.cancelling():  # The application has cancelled this very task.
                 self.task.uncancel()
@@ -305,7 +306,7 @@ class JobAttempt:
             return self._done(value)
 
         try:
-            if self._is_stopped or isinstance(error, JobInterrupted) or host.has_abandoned_work:
+            if self.is_stopped or isinstance(error, JobInterrupted) or host.has_abandoned_work:
                 return _HANDED_BACK  # Even a `lookup` that has found nothing may be due to the end of the drain.
             if not isinstance(error, Exception):
                 error = RuntimeError(f"the job raised {error!r}").with_traceback(error.__traceback__)

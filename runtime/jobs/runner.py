@@ -247,7 +247,8 @@ class JobRunner:
             service.suspect_holder = self
         reports = self._reports()
         sender = host.node_id, me.incarnation, view.lineage, view.number, service.next_sequence()
-        request = JobExchange(*sender, list(self.attempts), [tuple(one) for one in reports], room, takes_suspect)
+        stopped = [token for token, attempt in self.attempts.items() if attempt.is_stopped]
+        request = JobExchange(*sender, list(self.attempts), list(map(tuple, reports)), room, takes_suspect, stopped)
         self._next_items = monotonic() + ITEMS_INTERVAL
         offer_before = self._offer
         try:
@@ -318,8 +319,9 @@ class JobRunner:
             if not self._may_take:
                 attempt.stop()
         for token in reply.revoked:
-            if token in self.attempts:
+            if token in self.attempts and not self.attempts[token].is_stopped:
                 self.attempts[token].stop()
+                self._must_ask = True  # Whoever has cancelled it waits for the confirmation.
 
     def _take_place(self, function: HostedFunction) -> PlaceInLine:
         if self._places and function.device == self.function.device:

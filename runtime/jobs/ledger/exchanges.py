@@ -91,6 +91,7 @@ class JobExchange(NamedTuple):
         reports: Its `AttemptReport`s.
         room: How many further jobs it can start.
         takes_suspect: Whether one of those may be a suspect.
+        stopped: The tokens of the attempts that it has told to stop.
     """
 
     node: str
@@ -102,6 +103,7 @@ class JobExchange(NamedTuple):
     reports: Sequence[Sequence[Any]]
     room: int
     takes_suspect: bool
+    stopped: Sequence[int]
 
 
 class ExchangeReply(NamedTuple):

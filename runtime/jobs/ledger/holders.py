@@ -59,6 +59,8 @@ class JobHolders:
         self.lost: list[JobRecord] = []
         self._jobs = jobs
         self._rests = NodeRests()
+        self._stopped: dict[str, Sequence[int]] = {}
+        """`JobExchange.stopped` of each node's latest request."""
         self._head = jobs.head
         self._items = jobs.items
         self._held_groups = Counter(jobs.items[id].group for id in self.grants)
@@ -102,6 +104,7 @@ class JobHolders:
         holder.lineage = exchange.lineage
         holder.view = exchange.view
         holder.sequence = exchange.sequence
+        self._stopped[exchange.node] = exchange.stopped
 
         for parts in exchange.reports:
             report = AttemptReport(*parts)
@@ -183,6 +186,13 @@ class JobHolders:
             holder.cancelled.append(token)
             self._items.save(job)
 
+    def may_begin_although_cancelled(self, id: str) -> bool:
+        """Return whether a job is cancelled, and its holder has yet to confirm that it has heard so."""
+        if id not in self.grants:
+            return False
+        node, token = self.grants[id]
+        return token in self._head.holders[node].cancelled and token not in self._stopped.get(node, ())
+
     # ---- lost nodes ----
 
     async def release_lost(self, view: View) -> None:
@@ -208,6 +218,7 @@ class JobHolders:
                 self.lost.append(job)
         del self._head.holders[node]
         self._rests.forget(node)
+        self._stopped.pop(node, None)
 
     # ---- grants ----
 

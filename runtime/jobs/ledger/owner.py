@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from ringcast._timing.clock import monotonic
+from ringcast._timing.delays import delays
 from ringcast._timing.yielding import pause
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, RingcastError, StoreError, Unreachable
 
@@ -42,6 +43,9 @@ if TYPE_CHECKING:
 
 WATCH_SECONDS = 10.0
 """For how long one request waits for news of a job."""
+
+ERASURE_PATIENCE = 2.0
+"""Seconds for which an erasure waits for the end of its job's attempt, which has the slot until then."""
 
 type JobChange = Literal["cancel", "force", "retry", "erase", "handled"]
 """``force`` cancels without waiting for the attempt to stop, and also a failed job that waits for an operator.
@@ -166,18 +170,46 @@ class JobLedger:
 
         `seen` has each job's stamp, and whether it was running, when it was chosen. One that differs by now is left.
         """
+        held: list[str] = []
 
         async def change_at(position: int) -> bool | None:
             job = self._items.get(ids[position])
             if job is None:
                 return None
-            is_as_seen = seen is None or tuple(seen[position]) == (job.stamp, job.id in self.holders.grants)
-            return is_as_seen and await self._change(job, change)
+            is_held = job.id in self.holders.grants
+            if seen is not None and tuple(seen[position]) != (job.stamp, is_held):
+                return False
+            if is_held and change in ("cancel", "erase"):
+                held.append(job.id)
+                return await self._change(job, "cancel")
+            return await self._change(job, change)
 
         async def stage() -> list[bool | None]:
             return [await change_at(position) for position in range(len(ids))]
 
-        return await self._request(ids, stage)
+        answers = await self._request(ids, stage)
+        await self._wait_while(lambda: any(map(self.holders.may_begin_although_cancelled, held)))
+        if change == "erase" and held:
+            await self._erase_cancelled(held)
+        return answers
+
+    async def _erase_cancelled(self, ids: Sequence[str]) -> None:
+        """Erase jobs once their attempts have ended, or have ignored their cancellation for a while."""
+        deadline = monotonic() + ERASURE_PATIENCE
+        await self._wait_while(lambda: monotonic() < deadline and not self.holders.grants.keys().isdisjoint(ids))
+
+        async def stage() -> None:
+            for job in filter(None, map(self._items.get, ids)):
+                await self._change(job, "erase")
+
+        await self._request(ids, stage)
+
+    async def _wait_while(self, condition: Callable[[], bool]) -> None:
+        pauses = delays(0.002, 0.1, self._host.rng)
+        while condition():
+            await asyncio.sleep(next(pauses))
+            if self.is_closed:
+                raise self._refusal(RuntimeError("it has moved or failed"))
 
     async def pause(self, is_paused: bool) -> None:
         """Stop or continue granting jobs."""

@@ -67,7 +67,7 @@ async def disturb(c: Cluster, handles: list[RunHandle[None]], disturbance: str, 
 async def end_of(handle: RunHandle[Any]) -> str:
     status = await handle.status()
     try:
-        await handle.result(timeout=1)
+        await handle.result(timeout=0)
     except Exception as error:
         return f"{status} with {type(error).__name__}"
     return str(status)
