@@ -14,6 +14,7 @@ from ringcast.runtime.http.gateway import runs
 from tests.unit.runtime.http.gateway.shop import TELL, OutOfStock, browser, problem, user_of
 from tests.unit.runtime.http.gateway.test_run_addresses import EVENTS, events_in
 from tests.unit.runtime.places import gates, new_cluster
+from tests.unit.runtime.recorded_spans import Recording
 
 WAIT = {"Prefer": "wait=30"}
 KEY = {"Idempotency-Key": "k"}
@@ -133,3 +134,15 @@ async def test_a_user_neither_takes_nor_joins_the_key_of_the_application(
     assert (await post(web, id, "after", {"Idempotency-Key": id, "user": "bob"})).json() == "AFTER"
     assert (await web.get(f"/http_shout/{id}/run/runs/{id}")).json()["result"] == "OWN"
     problem(await web.get(f"/http_shout/bob/run/runs/{id}"), 404)
+
+
+async def test_a_requests_trace_leads_into_its_job(monkeypatch: pytest.MonkeyPatch) -> None:
+    spans = Recording(monkeypatch)
+    trace_id = "7" * 32
+    async with Node(discovery=[], store="memory:", hosts=[__name__], config=NodeConfig(tracing=True)) as node:
+        app = gateway(node, [shout.actor_class], authenticate=user_of, authorize=None)
+        async with browser(app=app) as web:
+            assert (await post(web, "ann", "a", {"traceparent": f"00-{trace_id}-{'1' * 16}-01"})).json() == "A"
+    assert gates.seen == ["a"]
+    of_job = [span for span in spans.named() if "http_shout" in span.name]
+    assert {f"{span.context.trace_id:032x}" for span in of_job} == {trace_id}
