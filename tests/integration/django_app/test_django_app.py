@@ -36,7 +36,7 @@ def test_a_worker_runs_the_jobs_of_committed_transactions(project: Project) -> N
     assert project.query("SELECT count(*) FROM ringcast.ringcast_item") == [3]
     with project.running("manage.py", "ringcast", "up"):
         project.wait_for_notes("committed", "outside atomic", "from a job")
-    assert project.query(f"SELECT id FROM ringcast.ringcast_state WHERE id LIKE '%{job_id}%'")
+    assert project.query(f"SELECT key FROM ringcast.ringcast_item WHERE key = 'j{job_id}'")
 
 
 TENANT_JOBS = """
@@ -136,7 +136,7 @@ def test_a_direct_call_stays_in_its_callers_transaction(project: Project) -> Non
     project.wait_for_notes("caller", "plain", "async")
 
 
-STATUS_WITH_A_REFUSED_JOB = """
+STATUS_WITH_A_BLOCKED_JOB = """
 import asyncio, io
 from django.core.management import call_command
 from ringcast import Node
@@ -144,7 +144,7 @@ from ringcast import Node
 async def main():
     async with Node() as node:
         output = io.StringIO()
-        while "could not join" not in output.getvalue():
+        while "blocked_jobs" not in output.getvalue():
             await asyncio.sleep(1)
             output = io.StringIO()
             await asyncio.to_thread(call_command, "ringcast", "status", "--json", "--node", node.address, stdout=output)
@@ -154,12 +154,12 @@ print(asyncio.run(main()))
 """
 
 
-def test_a_job_that_an_older_worker_refuses_is_counted_in_its_queue(project: Project) -> None:
+def test_a_job_that_does_not_fit_an_older_worker_is_counted_in_its_queue(project: Project) -> None:
     project.migrate()
     newer = "from ringcast import job\n@job(name='write')\ndef write(text: str, more: int = 0) -> None: ...\n"
     project.script(newer + "send(write, 'new', more=1)")
-    status = json.loads(project.script(STATUS_WITH_A_REFUSED_JOB))
-    assert [(queue["name"], queue["refused"]) for queue in status["run_queues"]] == [("write.run", 1)]
+    status = json.loads(project.script(STATUS_WITH_A_BLOCKED_JOB))
+    assert [(queue["name"], queue["blocked"]) for queue in status["run_queues"]] == [("write.run", 1)]
 
 
 OWN_NODE = """
