@@ -49,8 +49,10 @@ FAILURES_PER_WARNING = 12
 DUE_ROWS_MAX = 1024
 """The most rows that are remembered from one poll."""
 
-_INDEX_RANGES = ("!r", "!q", "!w", "!b", "!f", "!")
-"""The entries of the running, queued, waiting, blocked and failed jobs, and then all that are left."""
+_INDEX_RANGES = ("!r", "!w", "!b", "!f", "!")
+"""The entries of the running, waiting, blocked and failed jobs, and then all that are left."""
+
+_QUEUED_RANGE = "!q", "!r"
 
 _FOREVER = 1e12
 """A Unix time after all due times."""
@@ -439,6 +441,11 @@ class LedgerMigration:
             return
         index = index_id(self._name)
         has_found = self._has_queue or self._has_met_due_row
+        low, high = _QUEUED_RANGE
+        while queued := await self._indexed.entries(index, low, high, ROWS_AT_ONCE, reverse=True):  # the oldest first
+            has_found = True
+            high = queued[-1][0]
+            yield [row for _, row, *_ in queued], []
         for prefix in _INDEX_RANGES:
             async for page in scan.items(store, index, prefix, ROWS_AT_ONCE):
                 has_found |= bool(page)

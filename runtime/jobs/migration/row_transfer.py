@@ -138,6 +138,7 @@ class RowTransfer:
             old = OldJobRow(actor_key, row.payload, items, self._store.codec, self._failure_for)
         except DAMAGE as error:
             self._log_leftover(row, f"it is damaged: {error!r:.200}")
+            await self._write(row, {})  # So it is no longer due.
             return row
         if old.other_messages:
             self._log_leftover(row, f"it has {len(old.other_messages)} undelivered message(s) for actors")

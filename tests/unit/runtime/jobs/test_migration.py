@@ -143,7 +143,7 @@ async def test_jobs_in_each_state_survive_kills_in_both_directions(seed: int) ->
 
 
 @simulated
-async def test_a_backlog_keeps_its_ids_and_a_schedule_its_time() -> None:
+async def test_a_backlog_keeps_its_order_and_a_schedule_its_time() -> None:
     async with cluster(1) as c:
         await set_paused(c, work, is_paused=True)
         ids = [await enqueue(c, work, str(number)) for number in range(150)]
@@ -152,9 +152,11 @@ async def test_a_backlog_keeps_its_ids_and_a_schedule_its_time() -> None:
         assert {row_id(work.name, id) for id in ids} <= set(old_rows(c))
 
         await roll_out(c)
+        await enqueue(c, work, "new")
+        await asyncio.sleep(10)
         await set_paused(c, work, is_paused=False)
         await c.skip(700)
-        assert Counter(label for label, _ in attempts) == dict.fromkeys([*map(str, range(150)), "daily"], 1)
+        assert [label for label, _ in attempts] == [*map(str, range(150)), "new", "daily"]
         assert old_rows(c) == []
 
 
