@@ -138,6 +138,9 @@ class JobHolders:
                 jobs.hand_back(job)
             else:  # This node would get it again at once.
                 jobs.enter(job, WAITING, PAUSE_WITHOUT_CODE)
+        elif result.status == QUEUED and len(self._head.aside) < ASIDE_MAX:
+            self._head.waiting_times.add(job.stamp)
+            self._head.aside[job.id] = jobs.now + PATIENCE  # It has had its turn, so it goes before all lines.
         elif result.status == QUEUED:
             jobs.hand_back(job)
         elif result.status == BLOCKED:

@@ -255,7 +255,8 @@ def kill_at(url: str, requests: int) -> None:
 
     cls = type(unopened_store(url))
     for name in ("write", "begin", "remove_items", "remove_rows"):
-        setattr(cls, name, counted(getattr(cls, name)))
+        if hasattr(cls, name):
+            setattr(cls, name, counted(getattr(cls, name)))
 
 
 def act(folder: str, url: str, kill: int | None, what: str, *args: Any) -> None:
