@@ -7,7 +7,7 @@ import inspect
 import sys
 import types
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, cast
 
 from ...actors.actor import forget_class
 from ...actors.durable import DurableActor
@@ -43,7 +43,9 @@ def workflow_for(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, A
     """Return a handler that shows the parameters and type hints of `function`. Callers are checked against it."""
 
     async def run(actor: JobActor, /, *args: Any, **kwargs: Any) -> Any:
-        raise AssertionError("a job is run by its attempt, and not by its address")
+        # An attempt runs the job instead. Only a node of 0.12 calls this, if the class was sent there by value, and
+        # its `JobActor` has that method. Until 0.14.
+        return await cast("Any", actor)._run(args, kwargs)
 
     functools.update_wrapper(run, function, updated=())
     run.__name__ = JOB_HANDLER

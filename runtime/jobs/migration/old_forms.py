@@ -184,7 +184,8 @@ class OldRunWriter:
             records.append(self._step(StepStatus.DONE, self._old.outcome if is_whole else None))
         elif job.times:
             records.append(self._step(StepStatus.CANCELLED, self._failure))
-        header = self._header._replace(is_cancelled=job.status == CANCELLED, error=failure and as_text(failure))
+        error = None if failure is None else as_text(failure)
+        header = self._header._replace(is_cancelled=job.status == CANCELLED, error=error)
         ended = job.stamp / SECOND
         summary = ArchivedRun(
             self._id, header, metadata, job.status, ended, math.ceil(job.due), is_whole, job.result_stamp

@@ -117,7 +117,7 @@ class OldRows:
             if any(map(is_same, others)):
                 return None
             state, head = split_head(write.payload)
-            extents, garbage = ({}, []) if head is None else decode(head)
+            extents, garbage = decode(head or encode([{}, []]))
             runs = Extent(*extents[RUNS]) if RUNS in extents else Extent.new("p")
             run = OldRunWriter(old, self._cancellation).run(runs.prefix)
             if run.is_live:
