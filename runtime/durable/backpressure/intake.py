@@ -6,13 +6,14 @@ Held work still goes ahead if its own handler causes little of that load.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Container, Hashable, Iterable
 from contextvars import Context
 from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
 from ...activation.placement.class_names import stored_name
+from . import rules
 from .rules import FairQueue, HandlerLoads, LoadLimit
 
 if TYPE_CHECKING:
@@ -62,10 +63,12 @@ class ClassIntake:
         held_messages: The batches of sent messages that are held, and the monotonic time since when.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, workflows: Container[str | None]) -> None:
+        """`workflows` has the names of the class's resumable handlers."""
         self.at_pool: dict[object, float] = {}
         self.held_messages: dict[object, float] = {}
         self._loop = loop
+        self._workflows = workflows
         self._limit = LoadLimit()
         self._held: FairQueue[Callable[[], None]] = FairQueue()
         self._held_groups: dict[tuple[str, str], None] = {}
@@ -91,16 +94,21 @@ class ClassIntake:
 
     def add_load(self, load: ActorLoad) -> None:
         """Count work that begins to wait."""
-        self._limit.load += 1
-        self._handlers.add({load.handler, load.cause}, 1)
+        self._count(load, 1)
 
     def remove_load(self, load: ActorLoad) -> None:
         """Stop counting work, and admit what then has room."""
-        self._limit.load -= 1
-        self._handlers.add({load.handler, load.cause}, -1)
+        self._count(load, -1)
         self.note_cause(load.key, load.cause)  # Its next step may follow.
         if self._held:
             self._release_soon()
+
+    def _count(self, load: ActorLoad, pieces: int) -> None:
+        is_workflow = load.handler in self._workflows
+        self._limit.load += pieces
+        if is_workflow:
+            self._limit.workflows += pieces
+        self._handlers.add({load.handler, load.cause}, pieces * rules.WORKFLOW_WEIGHT if is_workflow else pieces)
 
     def served(self, *, has_time_to_spare: bool) -> None:
         """Count a turn that has got a connection; see `LoadLimit.served`."""
@@ -227,5 +235,6 @@ class Intakes:
         name = stored_name(actor_class.actor)
         intake = self.by_name.get(name)
         if intake is None:
-            intake = self.by_name[name] = ClassIntake(self._host.loop)
+            workflows = {message.name for message in actor_class.actor.messages.values() if message.options.resumable}
+            intake = self.by_name[name] = ClassIntake(self._host.loop, workflows)
         return intake

@@ -9,6 +9,13 @@ from collections.abc import Hashable, Iterable, Iterator
 LOAD_MAX = 128
 """The load at which a class's work is held. It is enough to fill the store's batches and to keep a pool busy."""
 
+WORKFLOW_WEIGHT = 4
+"""How many pieces of work a workflow counts as. It needs several times the CPU time of a message.
+
+All admitted work shares the store's batches, and so wakes in one iteration of the event loop, for which the host's own
+requests must wait. A greater weight shortens that iteration, but the smaller batches lower the rate.
+"""
+
 HANDLER_SHARE = 1 / 4
 """A handler that causes less than this fraction of `LOAD_MAX` is not held with the rest of its class."""
 
@@ -35,10 +42,12 @@ class LoadLimit:
 
     Attributes:
         load: The pieces of work that are waiting for the store, for a connection or for the event loop.
+        workflows: How many of those pieces are workflows.
     """
 
     def __init__(self) -> None:
         self.load = 0
+        self.workflows = 0
         self._extra = 0
         """The admissions that are left regardless of the limit."""
         self._left_in_round = LOAD_MAX
@@ -54,7 +63,9 @@ class LoadLimit:
     @property
     def room(self) -> int:
         """How much more work may be admitted."""
-        return max(LOAD_MAX - self.load, self._extra)
+        free = LOAD_MAX - self.load - (WORKFLOW_WEIGHT - 1) * self.workflows
+        # What is admitted next is probably like the present load.
+        return max(math.ceil(free / WORKFLOW_WEIGHT) if self.workflows else free, self._extra)
 
     def admit(self) -> None:
         """Count a piece of work for which there was room."""

@@ -470,7 +470,8 @@ async def test_a_turn_with_a_connection_may_ask_an_actor_that_waits_for_one(
 
 
 @simulated
-async def test_the_timeout_of_a_step_holds_while_it_waits() -> None:
+async def test_the_timeout_of_a_step_holds_while_it_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ringcast.runtime.durable.backpressure.rules.LOAD_MAX", 100)
     async with open_shop() as c:
         queries = asyncio.gather(*(c.ref(Ledger, n).query(5) for n in range(CONNECTIONS)))
         await asyncio.sleep(0.2)

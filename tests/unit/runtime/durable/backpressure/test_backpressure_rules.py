@@ -8,6 +8,7 @@ from ringcast.runtime.durable.backpressure.rules import (
     EXTRA_LEAST,
     EXTRA_MAX,
     LOAD_MAX,
+    WORKFLOW_WEIGHT,
     ConnectWindow,
     FairQueue,
     HandlerLoads,
@@ -36,6 +37,13 @@ def test_slow_progress_admits_no_more_than_has_finished() -> None:
         fill(limit)
         limit.review()
     assert (limit.load, limit.room) == (LOAD_MAX, 0)
+
+
+@pytest.mark.parametrize("messages", [0, LOAD_MAX // 2])
+def test_a_workflow_takes_the_room_of_several_messages(messages: int) -> None:
+    limit = limit_with(messages + 1)
+    limit.workflows = 1
+    assert 1 + limit.room == (LOAD_MAX - messages) // WORKFLOW_WEIGHT
 
 
 def test_a_standstill_admits_one_at_each_review() -> None:
