@@ -59,12 +59,6 @@ def written_name(function: FunctionType) -> str:
     return function.__code__.co_qualname
 
 
-def positional_parameters(function: object) -> tuple[str, ...]:
-    """Return the names of the parameters that a function takes by position, or none if it is not written in Python."""
-    code: CodeType | None = getattr(function, "__code__", None)
-    return () if code is None else code.co_varnames[: code.co_argcount]
-
-
 def file_of(code: CodeType) -> str:
     """Return the name of the file from which some code was compiled."""
     return code.co_filename

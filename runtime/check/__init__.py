@@ -10,8 +10,7 @@ The check has no effects, because nothing in it is connected to anything that co
 * `declared_types` compares stored values with their annotations.
 * `checker` goes through the rows, and `report` groups what it finds.
 
-Beyond a run's first new step, the check guesses results, and only to find a step that would block the run. So it misses
-a block that depends on a real result. Redis has no snapshots, so each actor is read on its own, and a busy one with
-over 5,000 items may stay undecided. ``python -m benchmarks.check_growth`` shows that time grows in proportion to the
-store, and memory does not grow.
+The check only replays, so it misses a block that depends on an added step's real outcome. Redis has no snapshots, so
+each actor is read on its own, and a busy one with over 5,000 items may stay undecided.
+``python -m benchmarks.check_growth`` shows that time grows in proportion to the store, and memory does not grow.
 """

@@ -19,7 +19,7 @@ from ringcast._timing.clock import unix_time
 from ..activation.context.conditions import Condition, evaluate_condition
 from ..durable.rows.printable import printable
 from ..durable.workflows.actor_host import ActorHost
-from ..durable.workflows.history.records import RunExtras, StepRecord, StepStatus, StoredRun
+from ..durable.workflows.history.records import STEP, RunExtras, StepRecord, StepStatus, StoredRun
 from ..durable.workflows.history.unsaved_steps import UnsavedSteps
 from ..durable.workflows.replay.run_host import RunHost
 from ..durable.workflows.steps.calls import StepCall
@@ -90,10 +90,6 @@ class InertActorHost(ActorHost):
         self.alarms: Any = self.waits
         self.handler_error: Exception | None = None
         self._cell: Any = cell  # It lacks all that only a step which executes would need.
-
-    @property
-    def node_id(self) -> str:
-        return str(self._cell.host.id)
 
     async def wait_for_lease(self) -> bool:
         never: asyncio.Future[bool] = self.loop.create_future()
@@ -229,6 +225,12 @@ class InertRunHost(RunHost):
     def is_first_warning(self, topic: str) -> bool:
         return False
 
+    def began_waiting(self) -> None:
+        pass
+
+    def release_streams(self) -> None:
+        pass
+
 
 class InertWorkflowApi(WorkflowApi):
     """The workflow operations that a handler can call during ``ringcast check``.
@@ -254,7 +256,7 @@ class InertWorkflowApi(WorkflowApi):
         step = super().step(name, call, policy, kind)
         execution = self._execution
         record = execution.run.records.get(name)
-        if record is not None and record.status == StepStatus.DONE:
+        if record is not None and record.kind == STEP and record.status == StepStatus.DONE:
             self.result_problems += result_problems(call, lambda: execution.decode_result(record.outcome), name)
         return step
 

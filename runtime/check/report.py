@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from ..reports.names import is_named
 
 KEYS_SHOWN = 5
-CAUSE_LENGTH = 1000
+CAUSE_LENGTH = 2000
 
 CAUSES_MAX = 20
 """The most groups of one kind for one class. Further causes share one more group."""
@@ -31,7 +31,7 @@ class ProblemKind(enum.StrEnum):
     INSERTED = "inserted"
     """An added step would run in a run's past."""
     SKIPPED = "skipped"
-    """A removed step would be skipped."""
+    """A removed wait would be skipped."""
     STATE = "state"
     """A state would not load, would lose a renamed field, or its actor's constructor would raise or discard it."""
     COLLECTION = "collection"

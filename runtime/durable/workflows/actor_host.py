@@ -39,7 +39,6 @@ class ActorHost:
 
     def __init__(self, cell: TransactionalCell, alarms: Alarms) -> None:
         self._cell = cell
-        self._node = cell.host
         self.loop = cell.host.loop
         self.log = cell.host.log
         self.rng = cell.host.rng
@@ -50,11 +49,11 @@ class ActorHost:
 
     def now(self) -> float:
         """Return the wall-clock time, as a Unix time."""
-        return self._node.wall_clock.now()
+        return self._cell.host.wall_clock.now()
 
     def background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task that belongs to the node, and not to the actor or a workflow."""
-        return self._node.background(work)
+        return self._cell.host.background(work)
 
     # ---- the actor ----
 
@@ -76,7 +75,7 @@ class ActorHost:
     @property
     def node_id(self) -> str:
         """The id of the node that the actor runs on."""
-        return self._node.node_id
+        return self._cell.host.node_id
 
     @property
     def epoch(self) -> int:
@@ -115,7 +114,7 @@ class ActorHost:
     @property
     def is_shutting_down(self) -> bool:
         """Whether the activation or its whole node is ending, and so may cancel the actor's tasks."""
-        return not self._cell.life.is_serving or self._node.runners.is_closed
+        return not self._cell.life.is_serving or self._cell.host.runners.is_closed
 
     @property
     def is_sound(self) -> bool:
@@ -131,7 +130,7 @@ class ActorHost:
     def is_ready(self) -> bool:
         """Whether a step may start at once: the activation is serving and sound, and the node holds its lease."""
         cell = self._cell
-        return cell.life.is_serving and cell.is_sound and self._node.gate.is_open
+        return cell.life.is_serving and cell.is_sound and self._cell.host.gate.is_open
 
     async def wait_for_lease(self) -> bool:
         """Wait until the node holds its lease. Return False if this activation must not start a step any more.
@@ -139,10 +138,10 @@ class ActorHost:
         The lease is the node's right to run its actors. An activation is *sound* while its state is known to match its
         row.
         """
-        lease = self._node.gate
+        lease = self._cell.host.gate
         if not lease.is_open:
             try:
-                await self._node.lease_watch.permit()
+                await self._cell.host.lease_watch.permit()
             except Unreachable:
                 # The lease did not come back, so another node may own the actor by now.
                 self._cell.retire("moved")
@@ -156,7 +155,7 @@ class ActorHost:
 
     def invoke(self, call: Envelope) -> Awaitable[Any]:
         """Call a handler through the node's middleware."""
-        return self._node.invoke(self._cell, call)
+        return self._cell.host.invoke(self._cell, call)
 
     def new_turn[TurnT: Turn](self, kind: type[TurnT], envelope: Envelope, *fields: Any) -> TurnT:
         """Return a `Turn` of this actor with a fresh number. It only labels code, and excludes no other turn."""

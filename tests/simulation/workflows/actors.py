@@ -73,6 +73,7 @@ def is_look_ahead() -> bool:
 class State:
     marks: list[str] = field(default_factory=list[str])
     signal: str = ""
+    lent: list[str] = field(default_factory=list[str])
 
 
 class Register(DurableActor[list[str]], name="workflows.Register", idle_after=2):
@@ -121,6 +122,7 @@ class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
     async def _mark(self, begin: Callable[[], Awaitable[str]], lent: list[str]) -> str:
         self.state.marks.append(name := await begin())
         lent.append(name)
+        self.state.lent = lent
         return name
 
 

@@ -1,6 +1,6 @@
 """Makes one edit of a known kind in the past of each drawn workflow, and counts what becomes of the runs.
 
-The promise: no edit repeats a recorded call, no added step blocks a run, and at most a quarter of all harmless edits
+The promise: no edit repeats a recorded call, no added step blocks a run, and at most 30 % of all harmless edits
 do. A blocked run ends once its former code is back.
 
     python -m tests.simulation.workflows.edits --first 0 --count 50
@@ -25,6 +25,9 @@ from tests.simulation.workflows.handles import Violation
 from tests.simulation.workflows.programs import CALLS, Node, draw
 
 WORKFLOWS = 20
+
+HARMLESS_BLOCKED_MAX = 0.3
+"""A drop without its line, and the rollback of an addition, block the runs that have recorded that step."""
 
 ADDITIONS = ("added", "added tasks")
 HARMLESS = (*ADDITIONS, "drop", "roll back addition")
@@ -154,7 +157,7 @@ def main() -> int:
     for kind, count in sorted(tally.runs.items()):
         print(f"{kind:20} {tally.blocked[kind]} of {count} blocked")
     print(f"{tally.share_of_harmless_blocked:.0%} of the harmless edits have blocked", *tally.violations, sep="\n  ")
-    return int(bool(tally.violations) or tally.share_of_harmless_blocked > 0.25)
+    return int(bool(tally.violations) or tally.share_of_harmless_blocked > HARMLESS_BLOCKED_MAX)
 
 
 if __name__ == "__main__":

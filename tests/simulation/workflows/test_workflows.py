@@ -19,16 +19,16 @@ from ringcast.runtime.durable.workflows.lifecycle.resumer import RunResumer
 from ringcast.runtime.durable.workflows.replay.child_cancellations import ChildCancellations
 from ringcast.runtime.durable.workflows.replay.deviations import Deviations
 from ringcast.runtime.durable.workflows.replay.idleness import Idleness, IdleTracker
-from ringcast.runtime.durable.workflows.replay.replacements import ReplacementGuard
+from ringcast.runtime.durable.workflows.replay.placeholder import Placeholder
+from ringcast.runtime.durable.workflows.replay.record_guard import RecordGuard
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
 from ringcast.runtime.durable.workflows.replay.stall import StallRules, StrictStallRules
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
 from ringcast.runtime.durable.workflows.replay.unwinding import Unwinding
 from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
-from ringcast.runtime.durable.workflows.steps.calls import StepCall
 from ringcast.runtime.durable.workflows.steps.reacquisition import Reacquisition
 from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
-from tests.simulation.workflows import deployments, edits, rollbacks
+from tests.simulation.workflows import deployments, edits, rollbacks, source_edits
 from tests.simulation.workflows.trial import FAULTS, violations
 
 Patch = pytest.MonkeyPatch
@@ -65,6 +65,8 @@ def test_strict_workflows_survive_deployments(seed: int) -> None:
 @pytest.mark.slow
 def test_a_strict_workflow_that_guesses_is_caught(monkeypatch: Patch) -> None:
     monkeypatch.setattr(StrictStallRules, "decide", StallRules.decide)
+    monkeypatch.setattr(RecordGuard, "is_idle", True)
+    monkeypatch.setattr(RecordGuard, "missing", Mock(return_value=[]))
     monkeypatch.setattr(Deviations, "block_if_added_before", Mock(return_value=False))
     assert any("other-past" in dict(deployments.violations(seed)) for seed in range(10))
 
@@ -83,6 +85,7 @@ def test_a_step_that_is_added_before_the_latest_or_a_cancelled_one_is_no_violati
 @pytest.mark.slow
 def test_a_replay_that_inserts_no_steps_is_caught(monkeypatch: Patch) -> None:
     monkeypatch.setattr(StallRules, "_choose_insertion", Mock(return_value=None))
+    monkeypatch.setattr(RecordGuard, "record_behind", Mock(return_value=None))
     assert any("other-past" in dict(violations(seed, ("release",), extra=0)) for seed in range(10))
 
 
@@ -115,18 +118,39 @@ def test_no_edit_repeats_a_call_and_few_harmless_ones_block(seed: int) -> None:
     tally = edits.tally_of(range(12 * seed, 12 * seed + 12))
     assert not tally.violations
     assert tally.runs.keys() >= {*edits.HARMLESS, *edits.HARMFUL}
-    assert tally.share_of_harmless_blocked <= 0.25
+    assert tally.share_of_harmless_blocked <= edits.HARMLESS_BLOCKED_MAX
 
 
 @pytest.mark.slow
-def test_a_moved_and_renamed_step_without_a_digest_is_caught(monkeypatch: Patch) -> None:
-    monkeypatch.setattr(StepCall, "digest", Mock(return_value=0))
+def test_a_guard_that_forgets_the_records_behind_the_handler_is_caught(monkeypatch: Patch) -> None:
+    real = RecordGuard.missing
+
+    def only_ahead(guard: RecordGuard, position: float = math.inf, **options: bool) -> object:
+        return [record for record in real(guard, position, **options) if record.order > position]
+
+    monkeypatch.setattr(RecordGuard, "missing", only_ahead)
     assert any("step-repeated" in dict(edits.tally_of([seed]).violations) for seed in range(5))
+
+
+def test_a_few_edits_of_source_do_no_harm() -> None:
+    assert not source_edits.tally_of(range(1), count=8).violations
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(5))
+def test_no_edit_of_source_repeats_a_step_and_a_check_foresees_each_block(seed: int) -> None:
+    assert not source_edits.tally_of(range(seed, seed + 1)).violations
+
+
+@pytest.mark.slow
+def test_a_look_ahead_that_guesses_is_caught(monkeypatch: Patch) -> None:
+    monkeypatch.setattr(Placeholder, "__bool__", return_false)
+    assert any("repeat" in dict(source_edits.tally_of(range(seed, seed + 1)).violations) for seed in range(5))
 
 
 @pytest.mark.slow
 def test_an_unguarded_rollback_is_caught(monkeypatch: Patch) -> None:
-    monkeypatch.setattr(ReplacementGuard, "wanted_for", Mock(return_value=[]))
+    monkeypatch.setattr(RecordGuard, "missing", Mock(return_value=[]))
     assert any("both-sides-acted" in dict(rollbacks.violations(seed)) for seed in range(5))
 
 
@@ -153,7 +177,7 @@ def outcomes_come_as_they_are_reached(patch: Patch) -> None:
     real = ReplayScheduler.may_deliver
 
     def may_deliver(scheduler: ReplayScheduler, step: Any) -> object:
-        return step.record.order <= scheduler._history.last_outcome or real(scheduler, step)
+        return step.record.order <= scheduler.history.last_outcome or real(scheduler, step)
 
     patch.setattr(ReplayScheduler, "may_deliver", may_deliver)
 

@@ -13,7 +13,9 @@ Changes = dict[str, StepRecord | None]
 _STEP_INTERRUPTED = "ringcast.errors:StepInterrupted"
 
 
-def for_retry(records: Iterable[StepRecord], acted_until: float, blamed: Collection[str]) -> Changes:
+def for_retry(
+    records: Iterable[StepRecord], acted_until: float, blamed: Collection[str], settled_until: float = 0
+) -> Changes:
     """Return the changes after which a failed run repeats the steps that failed last.
 
     Args:
@@ -21,10 +23,14 @@ def for_retry(records: Iterable[StepRecord], acted_until: float, blamed: Collect
         acted_until: The order of the last outcome that the handler had got when it last reached a step. The run may
             have acted on that outcome and all before it, so they must stay. Later ones may turn out differently.
         blamed: The names of the steps whose exceptions have ended the run.
+        settled_until: If an added step has failed in the run's past, the end of that past. The run has acted on those
+            outcomes before, so only the added steps among them run again.
     """
     changes: Changes = {}
     for record in records:
-        if record.order <= acted_until:
+        # A step that a deployment has added lies between the whole numbers.
+        is_added = record.name in blamed or (record.order % 1 and not record.is_internal)
+        if record.order <= acted_until or (record.order <= settled_until and not is_added):
             continue
         # A timer of asyncio that has fired, such as the timeout that failed the run, gets its full time again.
         if record.kind == TIMER:

@@ -9,7 +9,7 @@ has changed the handler, and the engine must infer how. It tries these explanati
 3. *The handler is on its way*, through a new `asyncio.sleep` or a wait for something outside. It gets some seconds.
 4. *A timeout has changed* its delay. The new timeout fires in the place of the old one. This can happen without a
    deployment, if the delay is computed from a deadline.
-5. *The step was removed.* Its outcome is skipped.
+5. *The step was removed.* Its outcome is skipped. Whether the run may go on without it is up to `record_guard`.
 
 `StallRules.decide` picks one of these, and the scheduler carries it out. For a workflow with ``strict=True``,
 `StrictStallRules` neither inserts nor skips, and blocks the run instead.
@@ -180,7 +180,7 @@ class StrictStallRules(StallRules):
         if situation.has_changed_timeout:
             self.end_stall()
             return StallDecision(StallState.FIRING_CHANGED_TIMEOUT)
-        return StallDecision(StallState.SKIPPING if situation.was_skipped_before else StallState.BLOCKED)
+        return StallDecision(StallState.SKIPPING if situation.is_known_gap else StallState.BLOCKED)
 
 
 def _may_be_in_the_past(situation: StalledReplay) -> bool:

@@ -1,17 +1,21 @@
 """Copies the arguments of a step that is a method of the actor, and notices if the method changes a copy.
 
 A method may put an argument into the state. Without a copy the workflow would then share that object with the state,
-but only until it is next replayed, and so could decide differently afterwards.
+but only until it is next replayed, and so could decide differently afterwards. The workflow does not see a change
+to the copy, so that fails the step, unless the method has returned the copy or has put it into the state.
 """
 
 from __future__ import annotations
 
 import contextlib
+import sys
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CodecError
+
+from ...turn.reference_search import refers_in_any_way_to
 
 if TYPE_CHECKING:
     from ....codec.codec import Codec
@@ -50,11 +54,14 @@ class ArgumentCopies:
             return value  # What cannot be encoded cannot get into the state either.
         return copy
 
-    def has_lost_change(self, result: object) -> bool:
-        """Return whether the method has changed a copy, other than the one that it has returned as its `result`."""
+    def has_lost_change(self, result: object, actor: object) -> bool:
+        """Return whether the method has changed a copy that neither its `result` nor the actor's state holds."""
+        holders = [result, getattr(actor, "state", None)]
         for copy, before in self._copies:
             with contextlib.suppress(CodecError):
-                if copy is result or self._codec.pack(copy) == before:
+                if self._codec.pack(copy) == before:
                     continue
-            return True
+            # A search that gave up would fail a correct step. Both holders are stored, which limits their size.
+            if not refers_in_any_way_to(holders, {id(copy)}, not_through=(), owner=actor, limit=sys.maxsize):
+                return True
         return False

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from typing import Any
 
 import pytest
@@ -143,6 +143,28 @@ async def with_early_round(actor: Any) -> None:
     await actor.context.continue_as_new()
 
 
+async def with_dropped_step(actor: Any) -> None:
+    actor.context.is_recorded("reserve")
+    await steps("charge", "paid")(actor)
+
+
+async def with_dropped_step_beside_a_slow_task(actor: Any) -> None:
+    await asyncio.gather(with_endless_wait(actor), steps("charge", "paid")(actor))
+
+
+async def with_step_behind_a_slow_wait(actor: Any) -> None:
+    """The replay gives up waiting for that step's outcome after five seconds, but the run is not blocked."""
+    loop = asyncio.get_running_loop()
+    answer = asyncio.Event()
+    loop.call_later(20, answer.set, context=Context())  # as a thread would, outside the workflow
+
+    async def reserve() -> None:
+        await answer.wait()
+        await steps("reserve")(actor)
+
+    await asyncio.gather(reserve(), steps("charge", "paid")(actor))
+
+
 async def with_new_sleep(actor: Any) -> None:
     await asyncio.sleep(10)
     await ORIGINAL(actor)
@@ -159,7 +181,11 @@ async def with_new_sleep(actor: Any) -> None:
         (steps("reserve", "fraud", "charge", "paid"), "strict", "blocked", "is_recorded"),
         (steps("reserve", "fraud", "charge", "paid"), "default", "inserted", "'fraud'"),
         (steps("reserve", "charge", "mail", "paid"), "default", "inserted", "'mail'"),
-        (steps("charge", "paid"), "default", "skipped", "'reserve'"),
+        (steps("charge", "paid"), "default", "blocked", "is_recorded('reserve')"),
+        (with_dropped_step, "default", None, ""),
+        (with_dropped_step, "strict", None, ""),
+        (with_dropped_step_beside_a_slow_task, "default", "blocked", "is_recorded('reserve')"),
+        (with_step_behind_a_slow_wait, "default", "skipped", "'reserve'"),
         (steps("reserve", "charge"), "default", "skipped", "'paid'"),
         (with_mistake, "default", "blocked", "KeyError('zip')"),
         (with_late_mistake, "default", "raises", "KeyError: 'zip' (" + __file__),
@@ -186,9 +212,19 @@ async def test_a_change_is_predicted(code: Code, mode: str, kind: str | None, wo
 
 @simulated
 @pytest.mark.parametrize(
-    ("new", "kind"), [(steps("charge", "paid"), "blocked"), (steps("mail", "debit", "paid"), "inserted")]
+    ("names", "has_bare_call", "kind"),
+    [
+        (("charge", "paid"), False, "blocked"),
+        (("mail", "debit", "paid"), False, "blocked"),
+        (("mail", "debit", "paid"), True, "inserted"),
+    ],
 )
-async def test_a_rollback_is_told_from_a_removed_patch(new: Code, kind: str) -> None:
+async def test_a_rollback_is_told_from_a_removed_branch(names: tuple[str, ...], has_bare_call: bool, kind: str) -> None:
+    async def new(actor: Any) -> None:
+        if has_bare_call:
+            await actor.context.patched("provider")
+        await steps(*names)(actor)
+
     async def patched(actor: Any) -> None:
         await steps("debit" if await actor.context.patched("provider") else "charge", "paid")(actor)
 
@@ -251,12 +287,18 @@ async def test_a_replay_has_the_carried_variables_of_its_call() -> None:
 
 
 @simulated
-async def test_is_recorded_fits_the_runs_from_before_and_after_a_forgotten_patch() -> None:
+@pytest.mark.parametrize("patch", ["fraud", "check for fraud"])
+async def test_is_recorded_fits_the_runs_from_before_and_after_a_forgotten_patch(patch: str) -> None:
     async def repaired(actor: Any) -> None:
         run = current_run()
         assert run is not None
         assert run.is_recorded("fraud") == actor.context.is_recorded("fraud")
-        if actor.context.is_recorded("fraud") or await actor.context.patched("fraud"):
+        if actor.context.is_recorded("fraud") or await actor.context.patched(patch):
+            await steps("fraud")(actor)
+        await ORIGINAL(actor)
+
+    async def only_patched(actor: Any) -> None:
+        if await actor.context.patched(patch):
             await steps("fraud")(actor)
         await ORIGINAL(actor)
 
@@ -269,9 +311,9 @@ async def test_is_recorded_fits_the_runs_from_before_and_after_a_forgotten_patch
             runs[key] = await start(c.ref(Purchase, key).strict)
             await asyncio.sleep(3)
         await c.leave(0)
-        for code, blocked in [(forgetful, ["before"]), (with_patch, ["since"]), (repaired, [])]:
+        for code, blocked in [(forgetful, ["before", "after"]), (only_patched, ["since"]), (repaired, [])]:
             deployed.append(code)
-            assert [key for key, _ in (await check(c.sim.store)).problems] == blocked
+            assert {key for key, _ in (await check(c.sim.store)).problems} == set(blocked)
         await c.start(0)
         for key in runs:
             await c.ref(Purchase, key).pay()

@@ -34,6 +34,8 @@ async def changed(job: Job) -> None:
             await job.context.sleep(3, name="audit")
         if release.get(name) != "drop":
             await job._do(f"ask {name}", seconds)
+        else:
+            job.context.is_recorded(f"ask {name}")
         return await job._do(name)
 
     async with asyncio.timeout(2.5):

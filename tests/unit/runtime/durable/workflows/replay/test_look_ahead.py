@@ -13,7 +13,7 @@ import pytest
 
 from ringcast import Backoff, start
 from ringcast.testing import cluster, simulated
-from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, _act, acts, deploy, use
+from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, use
 
 
 def walk(node: Any) -> bool:
@@ -45,8 +45,8 @@ USES: dict[str, tuple[object, Callable[[Any], object]]] = {
 }
 """The result of a step, and the test by which the handler continues after it."""
 
-FOLLOWED = ("none", "assign", "truth", "walk")
-"""The uses for which a placeholder or None can stand in."""
+FOLLOWED = ("assign",)
+"""The uses that decide nothing by the result."""
 
 
 async def is_accepted(trip: Trip, how: str) -> bool:
@@ -81,14 +81,50 @@ async def outcome_of(first: Script, second: Script, **options: Any) -> tuple[lis
 
 
 @pytest.mark.parametrize("how", USES)
-@pytest.mark.parametrize("rest", [tidied, patched])
 @simulated()
-async def test_a_step_may_be_added_just_before_a_patch(how: str, rest: Script) -> None:
+async def test_a_step_may_be_added_unless_its_result_decides(how: str) -> None:
     async def script(trip: Trip) -> None:
         if await is_accepted(trip, how):
-            await rest(trip)
+            await patched(trip)
 
     assert await outcome_of(patched, script) == ((["waiting"], ["other"]) if how in FOLLOWED else (["blocked"], []))
+
+
+@pytest.mark.parametrize("how", USES)
+@simulated()
+async def test_a_step_whose_result_decides_may_be_added_behind_its_line(how: str) -> None:
+    async def script(trip: Trip) -> None:
+        trip.context.is_recorded("other")
+        if await is_accepted(trip, how):
+            await patched(trip)
+
+    # A test with `is` cannot be seen, so the look-ahead only finds that the handler has left out its records.
+    is_unseen = how in ("none", "identity")
+    assert await outcome_of(patched, script) == ((["blocked"], []) if is_unseen else (["waiting"], ["other"]))
+
+
+@simulated()
+async def test_the_line_of_an_added_step_does_not_let_a_later_one_replace_a_record() -> None:
+    async def script(trip: Trip) -> None:
+        trip.context.is_recorded("other")
+        await trip._do("pay" if await is_accepted(trip, "truth") else "charge")
+        await trip._wait("end")
+
+    assert await outcome_of(tidied, script) == (["blocked"], ["other"])
+
+
+@simulated()
+async def test_a_decision_in_a_callback_counts_and_raises_nothing() -> None:
+    errors: list[object] = []
+
+    async def script(trip: Trip) -> None:
+        loop = asyncio.get_running_loop()
+        loop.set_exception_handler(lambda _, context: errors.append(context))
+        loop.call_soon(bool, await trip._do("other"))
+        await asyncio.sleep(0)
+        await tidied(trip)
+
+    assert (await outcome_of(tidied, script), errors) == ((["blocked"], []), [])
 
 
 @pytest.mark.parametrize("how", USES)
@@ -113,7 +149,7 @@ async def test_a_rollback_is_blocked_if_it_checks_the_result_and_passes_it_on() 
     assert await outcome_of(patched, script) == (["blocked"], [])
 
 
-@pytest.mark.parametrize("how", ["none", "parse"])
+@pytest.mark.parametrize("how", ["assign", "none", "parse"])
 @simulated()
 async def test_middleware_sees_no_result_or_exception_of_a_look_ahead(how: str) -> None:
     seen: list[object] = []
@@ -130,7 +166,7 @@ async def test_middleware_sees_no_result_or_exception_of_a_look_ahead(how: str) 
     async def script(trip: Trip) -> str | None:
         if not await is_accepted(trip, how):
             return "refused"
-        await tidied(trip)
+        await patched(trip)
         return None
 
     expected = (["waiting"], ["other"]) if how in FOLLOWED else (["blocked"], list[str]())
@@ -167,8 +203,8 @@ async def test_a_step_may_be_added_before_steps_with_computed_names() -> None:
         await pack(trip)
 
     async def second(trip: Trip) -> None:
-        if await is_accepted(trip, "truth"):
-            await pack(trip)
+        if await is_accepted(trip, "assign"):
+            await first(trip)
 
     assert await outcome_of(first, second) == (["waiting"], ["other"])
 
@@ -190,6 +226,7 @@ async def test_a_replacement_is_noticed_beside_another_tasks_new_step(payment: l
         await trip._wait("end")
 
     async def second(trip: Trip) -> None:
+        await trip.context.patched("provider")
         await asyncio.gather(do_all(trip, "weigh", "pack"), do_all(trip, *payment, "mail"))
         await do_all(trip, "label", "ship")
         await trip._wait("end")
@@ -198,7 +235,7 @@ async def test_a_replacement_is_noticed_beside_another_tasks_new_step(payment: l
 
 
 @simulated()
-async def test_a_tested_step_may_be_added_beside_another_tasks_new_step() -> None:
+async def test_a_tested_step_may_be_added_behind_its_line_beside_another_tasks_new_step() -> None:
     async def script(trip: Trip, *, is_new: bool) -> None:
         async def pack() -> None:
             if is_new:
@@ -210,8 +247,9 @@ async def test_a_tested_step_may_be_added_beside_another_tasks_new_step() -> Non
                 return
             await trip._do("charge", 0.1)
 
-        if not is_new:
-            await trip.context.patched("provider")
+        if is_new:
+            trip.context.is_recorded("weigh")
+            trip.context.is_recorded("screen")
         # The booking ends last, so no new step is waiting when the replay comes to the charge.
         await asyncio.gather(pack(), pay(), trip._do("book", 1))
         await trip._wait("end")
@@ -220,17 +258,24 @@ async def test_a_tested_step_may_be_added_beside_another_tasks_new_step() -> Non
     assert outcome == (["waiting"], ["weigh", "screen"])
 
 
+@pytest.mark.parametrize(
+    ("seconds", "has_line", "last_act"), [(10, False, "mail"), (100, False, "audit"), (100, True, "mail")]
+)
 @simulated()
-async def test_a_step_behind_an_added_one_that_has_lost_a_race_blocks_no_later_replay() -> None:
+async def test_an_added_step_has_thirty_seconds_before_it_can_lose_a_race(
+    seconds: float, has_line: bool, last_act: str
+) -> None:
     def refuse() -> None:
         raise ConnectionError
 
     async def script(trip: Trip, *, has_audit: bool) -> None:
         async def pay() -> None:
             if has_audit:
-                await trip._do("audit", 100)
+                await trip._do("audit", seconds)
             await trip.context.step("charge", refuse, tries=2, backoff=Backoff(1000, limit=1000))
 
+        if has_line:
+            trip.context.is_recorded("charge")
         paying = asyncio.ensure_future(pay())
         await trip._wait("wake")
         paying.cancel()
@@ -245,7 +290,7 @@ async def test_a_step_behind_an_added_one_that_has_lost_a_race_blocks_no_later_r
             await deploy(c, partial(script, has_audit=True))
         await c.ref(Trip, 1).note("end")
         await asyncio.sleep(5)
-        assert acts[-1:] == ["mail"]
+        assert acts[-1:] == [last_act]
 
 
 async def audit_then_charge(trip: Trip, charge: str, *, has_audit: bool, seconds: float = 1000) -> None:
@@ -281,8 +326,10 @@ async def test_an_added_step_that_was_cancelled_hides_no_later_renaming(script: 
 
 
 @simulated()
-async def test_a_task_goes_on_in_later_replays_after_an_added_step_has_used_up_its_timeout() -> None:
-    async def script(trip: Trip, *, has_audit: bool) -> None:
+async def test_a_run_whose_added_step_has_used_up_a_timeout_needs_the_line_of_the_step_behind_it() -> None:
+    async def script(trip: Trip, *, has_audit: bool, has_line: bool = False) -> None:
+        if has_line:
+            trip.context.is_recorded("charge")
         try:
             async with asyncio.timeout(80):
                 if has_audit:
@@ -297,18 +344,21 @@ async def test_a_task_goes_on_in_later_replays_after_an_added_step_has_used_up_i
     async with cluster(1, hosts=[MODULE]) as c:
         await start(c.ref(Trip, 1).lenient)
         await asyncio.sleep(5)
-        for _ in range(2):
-            await deploy(c, partial(script, has_audit=True))
+        for has_line, status in [(False, "blocked"), (True, "waiting"), (True, "waiting")]:
+            await deploy(c, partial(script, has_audit=True, has_line=has_line))
             await asyncio.sleep(60)
+            assert [run.status async for run in c.runs(Trip)] == [status]
         await c.ref(Trip, 1).note("end")
         await asyncio.sleep(5)
         assert acts == ["charge", "audit", "remind", "mail"]
 
 
-@pytest.mark.parametrize(("act", "status", "later_acts"), [("charge", "blocked", []), ("mail", "done", ["mail"])])
+@pytest.mark.parametrize(
+    ("is_moved", "outcome"), [(False, (["blocked"], list[str]())), (True, (["done"], ["ship", "mail"]))]
+)
 @simulated()
 async def test_a_step_that_ends_beside_a_new_one_does_not_spare_it_the_look_ahead(
-    act: str, status: str, later_acts: list[str]
+    is_moved: bool, outcome: object
 ) -> None:
     async def before(trip: Trip) -> None:
         await trip._do("charge")
@@ -320,11 +370,11 @@ async def test_a_step_that_ends_beside_a_new_one_does_not_spare_it_the_look_ahea
         await trip._wait("wake")
         shipping = asyncio.ensure_future(trip._do("ship", 2))
         await asyncio.sleep(1)
-        await trip.context.step("last", _act, act, 0.0)
+        await trip._do("mail")
+        await trip._do("charge" if is_moved else "pay")
         await shipping
 
-    statuses, found = await outcome_of(before, after)
-    assert (statuses or ["done"], found) == ([status], ["ship", *later_acts])
+    assert await outcome_of(before, after) == outcome
 
 
 @simulated()
@@ -343,6 +393,7 @@ async def test_a_look_ahead_for_another_tasks_step_clears_no_renaming_behind_a_c
         await start(c.ref(Trip, 1).lenient)
         await asyncio.sleep(5)
         await deploy(c, partial(script, charge="charge", has_audit=True, has_log=False))
+        await asyncio.sleep(30)  # The timeout around an added call fires a minute late.
         await deploy(c, partial(script, charge="pay", has_audit=True, has_log=True))
         assert acts == ["pack", "charge", "ship", "audit"]
         assert [run.status async for run in c.runs(Trip)] == ["blocked"]

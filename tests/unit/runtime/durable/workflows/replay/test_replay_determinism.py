@@ -169,6 +169,8 @@ async def dropped_timeout(job: Job) -> str:
     if not release.get("is_new"):
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(job._do("ask", 50), 10)
+    else:
+        job.context.is_recorded("ask")
     return await ship_within(job, asyncio.timeout(3600))
 
 

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from ringcast import start
-from ringcast.runtime.durable.workflows.history.format import encode, patch_record, taken_patch
+from ringcast.runtime.durable.workflows.history.format import encode, patch_record, position_of_taken_patch
 from ringcast.runtime.durable.workflows.steps import patches
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, deploy, log_entries, use
@@ -21,6 +21,8 @@ async def play(words: str, trip: Trip) -> None:
         match how:
             case "patch":
                 assert await trip.context.patched(name)
+            case "knows":
+                trip.context.is_recorded(name)
             case "wait":
                 await trip._wait(name)
             case "pause":
@@ -59,7 +61,7 @@ async def is_blocked_by(first: str, second: str) -> tuple[bool, list[str]]:
         await deploy(c, partial(play, second))
         errors = log_entries(c, "a run cannot go on")
         if errors:
-            assert "patched('p')" in errors[0]["error"]
+            assert ("patched('p')" in errors[0]["error"]) == ("patch:p" not in second.split()[:2])
             await deploy(c, partial(play, first))
         await c.ref(Trip, 1).note("end")
         await asyncio.sleep(5)
@@ -76,7 +78,10 @@ async def is_blocked_by(first: str, second: str) -> tuple[bool, list[str]]:
         ("a patch:p both:new wait:end", "a old wait:end"),
         ("a patch:p lock:new wait:end", "a old wait:end"),
         ("a patch:p wait:end", "a old"),
-        *[(PATCHED, f"a {how}:x new b wait:end") for how in ("parse", "poll")],
+        *[(PATCHED, f"a {how}:x patch:p new b wait:end") for how in ("parse", "poll", "stop-if", "stop-unless")],
+        (PATCHED, "a new b wait:end"),
+        (PATCHED, "a patch:p b wait:end"),
+        ("a patch:p wait:end", "a wait:end"),
     ],
 )
 @simulated()
@@ -87,9 +92,10 @@ async def test_a_rollback_blocks_the_run_until_the_patch_is_back(first: str, sec
 @pytest.mark.parametrize(
     ("second", "expected"),
     [
-        ("a patch:p b wait:end x", ["x"]),
-        ("w a x new y b z wait:end", ["w", "x", "y", "z"]),
-        *[(f"a {how}:x new b wait:end", ["x"]) for how in ("read", "stop-if", "stop-unless", "lock")],
+        ("a patch:p knows:new b wait:end x", ["x"]),
+        ("w a x patch:p new y b z wait:end", ["w", "x", "y", "z"]),
+        *[(f"a {how}:x patch:p new b wait:end", ["x"]) for how in ("read", "lock")],
+        *[(f"a knows:x {how}:x patch:p new b wait:end", ["x"]) for how in ("stop-if", "stop-unless")],
         ("a patch:p new b parse:y wait:end", ["y"]),
     ],
 )
@@ -99,7 +105,7 @@ async def test_other_changes_fit(second: str, expected: list[str]) -> None:
 
 
 @pytest.mark.parametrize(
-    ("second", "expected"), [("a old b wait:end", (True, list[str]())), ("x a new b wait:end", (False, ["x"]))]
+    ("second", "expected"), [("a old b wait:end", (True, list[str]())), ("x a patch:p new b wait:end", (False, ["x"]))]
 )
 @simulated()
 async def test_a_patch_that_release_0_5_has_recorded_has_no_position(
@@ -113,4 +119,4 @@ async def test_a_patch_that_release_0_5_has_recorded_has_no_position(
 
 
 def test_a_damaged_patch_does_not_keep_the_other_runs_from_loading() -> None:
-    assert taken_patch(patch_record("p", True)._replace(outcome=b"\xc1")) is None
+    assert position_of_taken_patch(patch_record("p", True)._replace(outcome=b"\xc1")) is None

@@ -37,11 +37,11 @@ class Stall:
     has_outside_wait: bool = False
     has_changed_timeout: bool = False
     has_matching_timer: bool = False
-    was_skipped_before: bool = False
+    is_known_gap: bool = False
     seconds_needed: float = 0.0
 
 
-QUESTIONS = [one.name for one in fields(Stall) if one.name not in ("was_skipped_before", "seconds_needed")]
+QUESTIONS = [one.name for one in fields(Stall) if one.name not in ("is_known_gap", "seconds_needed")]
 FIRING = (StallState.FIRING_CHANGED_TIMEOUT, StallState.FIRING_MATCHING_TIMER)
 ADDED = Stall(has_new_steps=True, has_later_step=True)
 INSERTED = Stall(has_inserted_steps=True)
@@ -137,7 +137,7 @@ def test_in_any_situation_a_stall_ends_unless_it_is_harmless_or_a_step_executes(
         (Stall(), StallState.BLOCKED),
         (ADDED, StallState.BLOCKED),
         (Stall(keeps_anything_waiting=False), StallState.BLOCKED),
-        (Stall(was_skipped_before=True), StallState.SKIPPING),
+        (Stall(is_known_gap=True), StallState.SKIPPING),
         (Stall(has_matching_timer=True), StallState.FIRING_MATCHING_TIMER),
         (Stall(has_changed_timeout=True), StallState.FIRING_CHANGED_TIMEOUT),
         (Stall(has_new_sleep=True), StallState.AWAITING_NEW_SLEEP),

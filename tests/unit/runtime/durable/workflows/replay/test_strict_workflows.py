@@ -18,7 +18,7 @@ from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, act
 
 
 def doing(*names: str) -> Script:
-    """Return a script of plain steps. "paid" waits, "&x" starts x in a task, and "!" raises."""
+    """Return a script of plain steps. "paid" waits, "&x" starts x in a task, "-x" drops x, and "!" raises."""
 
     async def script(trip: Trip) -> None:
         tasks: list[asyncio.Task[Any]] = []
@@ -28,6 +28,8 @@ def doing(*names: str) -> Script:
             if name.startswith("&"):
                 tasks.append(asyncio.create_task(trip._do(name[1:])))
                 await asyncio.sleep(0)
+            elif name.startswith("-"):
+                trip.context.is_recorded(name[1:])
             elif name.startswith("sleep "):
                 await trip.context.sleep(1, name=name[6:])
             else:
@@ -138,7 +140,7 @@ async def test_a_removed_timeout_blocks_a_run_in_which_it_has_fired() -> None:
 
 @pytest.mark.parametrize(("adds_a_step", "status"), [(False, "done"), (True, "blocked")])
 @simulated()
-async def test_it_applies_to_a_waiting_run_and_accepts_what_that_had_skipped(
+async def test_it_applies_to_a_waiting_run_and_accepts_a_dropped_step_with_its_line(
     adds_a_step: bool, status: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     use(FIRST)
@@ -146,9 +148,9 @@ async def test_it_applies_to_a_waiting_run_and_accepts_what_that_had_skipped(
     async with cluster(1, hosts=[MODULE]) as c:
         await start(c.ref(Trip, 1).lenient)
         await asyncio.sleep(20)
-        await deploy(c, FIRST_WITHOUT_LOOK)
+        await deploy(c, doing("-look", "book", "paid", "ship"))
         monkeypatch.setitem(handlers, "lenient", replace(handlers["lenient"], options=handlers["strict"].options))
-        await deploy(c, doing("book", "audit", "paid", "ship") if adds_a_step else FIRST_WITHOUT_LOOK)
+        await deploy(c, doing("-look", "book", *["audit"] * adds_a_step, "paid", "ship"))
         await c.ref(Trip, 1).note("paid")
         await asyncio.sleep(5)
         assert ([found.status async for found in c.runs(Trip)], "audit" in acts) == ([status], False)
@@ -163,13 +165,12 @@ def test_the_option_is_for_workflows() -> None:
 
 
 @simulated()
-async def test_by_default_each_inserted_step_and_each_skipped_record_is_logged_once() -> None:
-    use(FIRST)
+async def test_by_default_each_inserted_step_is_logged_and_so_is_a_skipped_record_without_its_line() -> None:
+    use(doing("look", "sleep nap", "book", "paid", "ship"))
     async with cluster(1, hosts=[MODULE]) as c:
         await start(c.ref(Trip, 1).lenient)
         await asyncio.sleep(20)
-        changed = doing("book", "count", "check", "paid", "ship")
-        for _ in range(2):
-            await deploy(c, changed)
+        for dropped in (["-look"], ["-look", "-nap"]):
+            await deploy(c, doing(*dropped, "book", "count", "check", "paid", "ship"))
         assert [entry["step"] for entry in log_entries(c, "a new step runs")] == ["count", "check"]
-        assert [entry["step"] for entry in log_entries(c, "a run skips")] == ["look"]
+        assert [entry["step"] for entry in log_entries(c, "a run skips")] == ["nap"]

@@ -15,15 +15,15 @@ from tests.unit.runtime.durable.workflows.trips import MODULE, Trip, acts, deplo
 async def subscription(trip: Trip, mails: str = "never") -> None:
     for month in range(4):
         await trip._do(f"charge {month}")
-        is_patched = mails == "patched" and await trip.context.patched(f"mail {month}")
-        if is_patched or (mails == "from 2" and month >= 2):
+        is_patched = mails != "never" and await trip.context.patched(f"mail {month}")
+        if month >= 2 if mails == "from 2" else is_patched:
             await trip._do(f"mail {month}")
         await trip._wait(f"month {month}")
 
 
 @pytest.mark.parametrize("method", ["lenient", "strict"])
 @simulated()
-async def test_past_rounds_keep_the_old_code_and_the_call_may_be_removed_later(method: str) -> None:
+async def test_past_rounds_keep_the_old_code_and_the_old_branch_may_be_removed_later(method: str) -> None:
     use(subscription)
     async with cluster(1, hosts=[MODULE]) as c:
         await start(getattr(c.ref(Trip, 1), method))

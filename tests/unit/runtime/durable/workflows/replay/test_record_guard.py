@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 
 from ringcast import RunHandle, start, using
-from ringcast.runtime.durable.workflows.steps.calls import StepCall
 from ringcast.testing import Cluster, cluster, simulated
 from tests.unit.runtime.check.in_memory import check
 from tests.unit.runtime.durable.workflows.trips import MODULE, Script, Trip, acts, deploy, log_entries, use
@@ -56,6 +55,8 @@ async def play(words: str, trip: Trip) -> None:
                 await trip._do("other" if isinstance(await trip._do("flag"), str) else name)
             case "priced":  # Only the real result gives the arguments.
                 await step(name, charge, await step("price", int, "950"), threading.Lock())
+            case "approve":
+                await trip.context.approval(name)
             case "round":
                 await trip.context.continue_as_new()
             case _:
@@ -74,7 +75,7 @@ async def run_to_end(c: Cluster, script: Script) -> str:
     return await status_of(c)
 
 
-async def outcome_of(first: Script, second: Script, *, is_predictable: bool = True) -> tuple[str, list[str]]:
+async def outcome_of(first: Script, second: Script) -> tuple[str, list[str]]:
     """Deploy `second` under a run of `first`, and let its wait end. Return its status, and what has run since.
 
     A check must predict a block, and the line in the reason must free the run.
@@ -87,7 +88,7 @@ async def outcome_of(first: Script, second: Script, *, is_predictable: bool = Tr
         Trip.script = second
         report = await check(c.sim.store)
         outcome = await run_to_end(c, second), list(acts)
-        is_predicted = outcome[0] == "blocked" and is_predictable
+        is_predicted = outcome[0] == "blocked"
         assert ([group.kind for group in report.findings], report.exit_code) == (
             ["blocked"] * is_predicted,
             is_predicted,
@@ -95,14 +96,17 @@ async def outcome_of(first: Script, second: Script, *, is_predictable: bool = Tr
         if outcome[0] == "blocked":
             reason = log_entries(c, "a run cannot go on")[-1]["error"]
             names = re.findall(r"self\.context\.is_recorded\('(.*?)'\)", reason)
-            assert not is_predicted or f"is_recorded({names[0]!r})" in report.findings[0].cause
+            patches = re.findall(r"[`;] ?await self\.context\.patched\('(.*?)'\)", reason)
+            assert all(repr(name) in report.findings[0].cause for name in names + patches)
 
-            async def freed(trip: Trip) -> None:
+            async def freed(trip: Trip, *args: Any) -> None:
+                for name in patches:
+                    await trip.context.patched(name)
                 for name in names:
                     trip.context.is_recorded(name)
-                await second(trip)
+                await second(trip, *args)
 
-            assert await run_to_end(c, first if "loop" in reason else freed) == "done"
+            assert await run_to_end(c, first if "loop" in reason or "name of its own" in reason else freed) == "done"
         return outcome
 
 
@@ -110,56 +114,38 @@ async def outcome_of(first: Script, second: Script, *, is_predictable: bool = Tr
     ("first", "second", "status", "expected"),
     [
         ("a b wait:end", "a x b y wait:end", "done", ["x", "y"]),
-        ("a b wait:end", "b wait:end x", "done", ["x"]),
-        ("a b wait:end", "a wait:end x", "done", ["x"]),
+        ("a b wait:end", "knows:a b wait:end x", "done", ["x"]),
+        ("a b wait:end", "a knows:b wait:end x", "done", ["x"]),
+        ("a b wait:end", "b a wait:end", "done", []),
+        ("a b wait:end", "b x wait:end a", "done", ["x"]),
         ("a b wait:end", "a b x", "done", ["x"]),
         ("a b wait:end", "a knows:b new wait:end", "done", ["new"]),
-        ("a nap:n wait:end", "a x wait:end", "done", ["x"]),
+        ("a nap:n b wait:end", "a b wait:end x", "done", ["x"]),
+        ("a nap:n wait:end", "a knows:n x wait:end", "done", ["x"]),
+        ("a nap:n wait:end", "a x wait:end", "blocked", []),
+        ("a b wait:end", "b wait:end x", "blocked", []),
+        ("a b wait:end", "a wait:end x", "blocked", []),
+        ("a b wait:end", "a wait:end", "blocked", []),
         ("a b wait:end", "a new wait:end", "blocked", []),
         ("a b wait:end", "new a wait:end", "blocked", []),
         ("a b wait:end", "a b wait:wake", "blocked", []),
         ("a b wait:end", "a", "blocked", []),
+        ("a b wait:end", "a stop-after:x b wait:end", "blocked", []),
+        ("a b wait:end", "a switch:b wait:end", "blocked", []),
+        ("charge:old a wait:end", "a wait:end priced:new", "blocked", []),
+        ("charge:old a wait:end", "priced:old a wait:end", "done", []),
+        ("a nap:n wait:end", "a n wait:end", "blocked", []),
+        ("a nap:n wait:end", "a approve:n wait:end", "blocked", []),
+        ("a nap:n wait:end", "a wait:n wait:end", "done", []),
         ("a patch:p b c wait:end", "a c wait:end x", "blocked", []),
-        ("a patch:p b c wait:end", "a c wait:end", "blocked", []),
-        ("a patch:p b c wait:end", "a patch:p c wait:end x", "done", ["x"]),
+        ("a patch:p b c wait:end", "a b c wait:end", "blocked", []),
+        ("a patch:p b c wait:end", "a patch:p c wait:end x", "blocked", []),
+        ("a patch:p b c wait:end", "a patch:p knows:b c wait:end x", "done", ["x"]),
     ],
 )
 @simulated()
 async def test_a_deployment_fits_or_blocks(first: str, second: str, status: str, expected: list[str]) -> None:
     assert await outcome_of(partial(play, first), partial(play, second)) == (status, expected)
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "expected"),
-    [
-        ("a b wait:end", "a stop-after:x b wait:end", ["x"]),
-        ("a b wait:end", "a switch:b wait:end", ["flag"]),
-        ("charge:old a wait:end", "a wait:end priced:new", []),
-    ],
-)
-@simulated()
-async def test_a_real_result_can_block_what_a_placeholder_has_not(first: str, second: str, expected: list[str]) -> None:
-    outcome = await outcome_of(partial(play, first), partial(play, second), is_predictable=False)
-    assert outcome == ("blocked", expected)
-
-
-@pytest.mark.parametrize(("words", "is_in_doubt"), [("a wait:end", True), ("charge:old a wait:end", False)])
-@simulated()
-async def test_a_check_says_when_it_cannot_see_past_a_result(words: str, is_in_doubt: bool) -> None:
-    async def second(trip: Trip) -> None:
-        await play(words, trip)
-        cents, _ = await trip.context.step("price", divmod, 1900, 2)
-        await trip.context.step("new", charge, cents, threading.Lock())
-
-    use(partial(play, "charge:old a wait:end"))
-    async with cluster(1, hosts=[MODULE]) as c:
-        await start(c.ref(Trip, 1).lenient)
-        await asyncio.sleep(8)
-        Trip.script = second
-        report = await check(c.sim.store)
-        assert report.exit_code == 0
-        assert ["a later step repeats 'old'" in group.cause for group in report.unchecked] == [True] * is_in_doubt
-        assert await run_to_end(c, second) == ("blocked" if is_in_doubt else "done")
 
 
 @pytest.mark.parametrize("how", ["charge", "lambda", "note", "ask"])
@@ -171,38 +157,26 @@ async def test_a_step_that_is_renamed_and_moved_does_not_act_twice(how: str, sec
     assert await outcome_of(partial(play, first), partial(play, second)) == ("blocked", [])
 
 
+@pytest.mark.parametrize(("old", "new"), [("charge", "charge-more"), ("charge", "refund"), ("ask", "ask-other")])
+@simulated()
+async def test_nor_does_one_whose_call_has_changed_as_well(old: str, new: str) -> None:
+    first = partial(play, f"{old}:old a wait:end")
+    assert await outcome_of(first, partial(play, f"a wait:end {new}:new")) == ("blocked", [])
+
+
 @pytest.mark.parametrize(
     ("first", "second", "expected"),
     [
-        ("charge:old a wait:end", "a wait:end charge-more:new", ["charged 951"]),
-        ("charge:old a wait:end", "a wait:end refund:new", ["refunded 950"]),
-        ("ask:old a wait:end", "a wait:end ask-other:new", []),
+        ("charge:old a wait:end", "knows:old a wait:end charge-more:new", ["charged 951"]),
+        ("charge:old a wait:end", "knows:old a wait:end refund:new", ["refunded 950"]),
+        ("ask:old a wait:end", "knows:old a wait:end ask-other:new", []),
         ("charge:old a wait:end", "charge:new charge:old a wait:end charge:next", ["charged 950"] * 2),
         ("lambda:old a wait:end", "a lambda:new lambda:old wait:end", ["new"]),
     ],
 )
 @simulated()
-async def test_another_call_runs_and_so_does_the_same_if_nothing_is_skipped(
-    first: str, second: str, expected: list[str]
-) -> None:
+async def test_any_call_runs_if_the_code_asks_for_all_records(first: str, second: str, expected: list[str]) -> None:
     assert await outcome_of(partial(play, first), partial(play, second)) == ("done", expected)
-
-
-@pytest.mark.parametrize(
-    ("second", "status"), [("a lambda:new wait:end", "done"), ("lambda:new a wait:end", "blocked")]
-)
-@simulated()
-async def test_a_record_without_a_digest_is_judged_by_its_place(
-    second: str, status: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    digest = StepCall.digest
-
-    def only_after_deployment(call: StepCall) -> int:
-        return 0 if Trip.script is first else digest(call)
-
-    first = partial(play, "lambda:old a wait:end")
-    monkeypatch.setattr(StepCall, "digest", only_after_deployment)
-    assert (await outcome_of(first, partial(play, second)))[0] == status
 
 
 @simulated()
@@ -220,6 +194,17 @@ async def test_a_call_that_was_under_way_is_never_skipped() -> None:
         for words in ("a x", "a", "a round:"):
             await deploy(c, partial(script, words))
             assert (await RunHandle(c.ref(Trip, 1).lenient, "k").status(), acts) == ("blocked", ["a"])
+
+
+@pytest.mark.parametrize(("line", "status"), [("", "blocked"), ("knows:end", "done")])
+@simulated()
+async def test_a_round_may_end_in_front_of_a_dropped_wait_only_with_its_line(line: str, status: str) -> None:
+    async def second(trip: Trip, *args: Any) -> None:
+        if not args:
+            await play(f"a {line}", trip)
+            await trip.context.continue_as_new("next")
+
+    assert (await outcome_of(partial(play, "a wait:end"), second))[0] == status
 
 
 async def subscription(form: str, months: int, trip: Trip) -> None:
