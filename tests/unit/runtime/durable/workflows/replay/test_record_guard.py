@@ -129,6 +129,8 @@ async def outcome_of(first: Script, second: Script) -> tuple[str, list[str]]:
         ("a b wait:end", "a new wait:end", "blocked", []),
         ("a b wait:end", "new a wait:end", "blocked", []),
         ("a b wait:end", "a b wait:wake", "blocked", []),
+        ("a b wait:end", "x a b wait:wake", "blocked", []),
+        ("a b wait:end", "x a b nap:n wait:end", "done", ["x"]),
         ("a b wait:end", "a", "blocked", []),
         ("a b wait:end", "a stop-after:x b wait:end", "blocked", []),
         ("a b wait:end", "a switch:b wait:end", "blocked", []),
