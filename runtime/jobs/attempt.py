@@ -218,7 +218,9 @@ class JobAttempt:
             return _FOR_ANOTHER_HOST
         elif grant.has_other_host and self._reservation is not None and self._reservation.failure is not None:
             text = as_text(self._encode_failure(self._reservation.failure))
-            self._host.log.warning("a job gets no process here, and waits for another node", **self._log_fields(), error=text)
+            self._host.log.warning(
+                "a job gets no process here, and waits for another node", **self._log_fields(), error=text
+            )
             return _FOR_ANOTHER_HOST._replace(error=text)
         set_turn(Turn(self.cell, 1, envelope))
         return await self._call(envelope)
@@ -336,9 +338,7 @@ class JobAttempt:
             if not timeout.expired():
                 raise  # The function itself has raised it.
         number = self.grant.tries + 1
-        what = (
-            f"{self.cell.name}.{JOB_HANDLER}: try {number} of its step {JOB_HANDLER!r} has not ended within its timeout of {seconds} s"
-        )
+        what = f"{self.cell.name}.{JOB_HANDLER}: try {number} of its step {JOB_HANDLER!r} has not ended within its timeout of {seconds} s"
         raise self.cell.error(CallTimeout, self.function.handler, what, MAYBE_EXECUTED)
 
     def _facts(self) -> AttemptFacts:

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, Concurrency, Device, Node, NodeConfig, job, props, task
+from ringcast.runtime.jobs.ledger.holders import PATIENCE
 from ringcast.runtime.reports.device_attention import of_resting_devices
 from ringcast.runtime.tasks.scheduling.device_rests import DevicePlace, DeviceRests
-from ringcast.runtime.jobs.ledger.holders import PATIENCE
 from ringcast.testing import Cluster, cluster, simulated
 
 GPU = Device("gpu")

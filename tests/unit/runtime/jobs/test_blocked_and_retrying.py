@@ -63,14 +63,14 @@ async def block(c: Cluster, count: int) -> list[str]:
     return ids
 
 
-
-
 async def statuses(c: Cluster) -> list[str]:
     return sorted([run.status async for run in c.runs(mail)])
 
 
 def stored_entries(c: Cluster) -> int:
-    return sum(key.startswith(JobList.RETRYING) for items in c.sim.store._items.values() for key, _ in items.page(None, 1000))
+    return sum(
+        key.startswith(JobList.RETRYING) for items in c.sim.store._items.values() for key, _ in items.page(None, 1000)
+    )
 
 
 # ---- blocked jobs ----
@@ -102,8 +102,6 @@ async def test_blocked_jobs_free_their_slots_and_queue_again_with_code_that_fits
         assert sorted(began, key=str) == [0, 1, 2, 3, 4]
         assert max(at_once) == LIMIT
         assert await job_counts(c, mail) == {"retrying": 0, "blocked": 0}
-
-
 
 
 @simulated
@@ -167,8 +165,6 @@ async def test_retrying_jobs_are_counted_once_through_joins_kills_and_deployment
         assert len(began) == 10
 
 
-
-
 @simulated
 async def test_a_job_is_no_longer_counted_however_its_wait_ends() -> None:
     errors.update(dict.fromkeys(("cancelled", "erased", "done", "failed"), ConnectionError("down")))
@@ -186,5 +182,3 @@ async def test_a_job_is_no_longer_counted_however_its_wait_ends() -> None:
         await asyncio.sleep(PAUSE)
         assert (await job_counts(c, mail))["retrying"] == stored_entries(c) == 0
         assert await statuses(c) == ["cancelled", "done", "failed"]
-
-
