@@ -6,4 +6,5 @@
   message's *weight* is that account and its bytes. A local message has none.
 * *Sliced work* is a generator that yields the estimate of its cost. It runs in *slices*, between which the event loop
   serves others (`slices`).
+* A `service` is a part of a node that hears of its views, its drain and its end.
 """

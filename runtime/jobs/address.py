@@ -1,4 +1,4 @@
-"""`JobAddressCell`: the activation of a job's class at a job's id. It stores nothing, and passes requests to the ledger.
+"""`JobAddressCell`: the activation at a job's id. It stores nothing, and passes requests to the ledger.
 
 So refs, handles, clients, the gateway, credentials, ``context.send`` and steps reach a job as they would reach the
 workflow ``run`` of an actor. The cell ends as soon as it has no request. `address_streams` has the streamed replies.

@@ -143,7 +143,7 @@ class JobAttempt:
                 self.task.cancel()
 
     def on_saved(self, is_heard: bool | None) -> None:
-        """Follow the save of its result. If that has failed the job, `is_heard` says whether a caller gets the error."""
+        """Follow the save of its result. If the job has failed, `is_heard` says whether a caller gets the error."""
         if self._saved is not None and not self._saved.done():
             self._saved.set_result(is_heard)
 
@@ -235,7 +235,8 @@ class JobAttempt:
                 method=JOB_HANDLER,
                 id=id,
                 error=reason,
-                advice=f"the run is blocked, and continues once compatible code is deployed; `ringcast runs cancel {id}` ends it",
+                advice="the run is blocked, and continues once compatible code is deployed; "
+                f"`ringcast runs cancel {id}` ends it",
             )
         return AttemptResult(BLOCKED, error=reason[:500])
 
@@ -338,7 +339,10 @@ class JobAttempt:
             if not timeout.expired():
                 raise  # The function itself has raised it.
         number = self.grant.tries + 1
-        what = f"{self.cell.name}.{JOB_HANDLER}: try {number} of its step {JOB_HANDLER!r} has not ended within its timeout of {seconds} s"
+        what = (
+            f"{self.cell.name}.{JOB_HANDLER}: try {number} of its step {JOB_HANDLER!r} "
+            f"has not ended within its timeout of {seconds} s"
+        )
         raise self.cell.error(CallTimeout, self.function.handler, what, MAYBE_EXECUTED)
 
     def _facts(self) -> AttemptFacts:
@@ -394,7 +398,7 @@ class JobAttempt:
     # ---- judging the outcome ----
 
     def _done(self, value: object) -> AttemptResult:
-        """Encode a result and the follow-ups. If they cannot be stored, another attempt would only repeat the effects."""
+        """Encode a result and the follow-ups. If that fails, another attempt would only repeat the effects."""
         try:
             encoded = self._encode_result(value)
             follow_ups = [self._encode_follow_up(one) for one in self._follow_ups]

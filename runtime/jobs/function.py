@@ -214,7 +214,7 @@ class HostedFunction:
                 on_failure=on_failure.name,
                 id=job.id,
                 error=str(refusal),
-                advice=f"correct the cause. If the job fails again after `ringcast runs retry {job.id}`, it is enqueued",
+                advice=f"correct the cause. If it fails again after `ringcast runs retry {job.id}`, that is enqueued",
             )
             return None
         return on_failure.name, self.job_in_call(id, packed, carried_part(job.trace))

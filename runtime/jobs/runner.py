@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from .service import JobService
 
 BRIEF_SECONDS = 0.1
-"""Without a declared limit, a node takes one further job for each process if they are this brief. That hides a write."""
+"""Without a declared limit, a node takes a further job this brief for each process. That hides a write."""
 
 AHEAD_SECONDS = 0.5
 """For how long such a job may wait for a process, before it is handed back for another node."""

@@ -17,8 +17,8 @@ from ...actors.naming import travels_by_value
 from ...discovery.partitions.ring import key_hash, partition_of
 from ...discovery.window import THIS_RELEASE, release_of
 from ..activation.placement.class_names import stored_name
+from ..flow.service import Service
 from ..flow.wakeup import Signal
-from ..node.services import Service
 from ..transport import rpc
 from .address import JobAddressCell
 from .definition import AnyJob, defined_jobs

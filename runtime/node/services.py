@@ -1,4 +1,4 @@
-"""`Service`: what runs on top of a node's actors, and follows the node's life.
+"""The services of a node, in their order.
 
 The core of a node hears of a view, a fence and the end in an order that is written out, because its parts depend on
 each other. The core does not depend on the services. `services` lists them, and each hears of everything through that
@@ -13,39 +13,14 @@ import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from ..flow.service import Service
+
 if TYPE_CHECKING:
     from ...discovery.member import View
     from ..clients.listener import ClientListener
     from ..shared.shared import Shared
     from ..tasks.service import TaskService
     from ..workers.service import WorkerService
-
-
-class Service:
-    """The events of one instance, in the order in which they come. By default a service ignores them."""
-
-    def view_changed(self, view: View) -> None:
-        """Follow a new view, after routes, actors and supervisors have."""
-
-    def fenced(self) -> None:
-        """React to this node being declared lost, after its actors have stopped and before it serves again."""
-
-    async def prepare_to_leave(self, max_wait: float) -> None:
-        """Finish what needs this node's actors within `max_wait` seconds, before the others hear that it leaves."""
-
-    def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
-        """Return what drains this service together with `actors`, which drains the actors and the later services."""
-        return actors
-
-    async def leave(self, max_wait: float) -> None:
-        """Finish up within `max_wait` seconds. The actors are handed over, and the other members can be reached."""
-
-    async def stop(self, why: str) -> None:
-        """Fail everything that still waits. Also called if the node could not start."""
-
-    def stats(self) -> Mapping[str, int | float]:
-        """Return what this service adds to `Node.stats`."""
-        return {}
 
 
 def services(

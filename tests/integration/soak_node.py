@@ -20,7 +20,11 @@ def log(*words: object) -> None:
 @job(name="soak.finish", concurrency=LIMIT)
 async def finish(number: int) -> None:
     log("begin", number)
-    await asyncio.sleep(0.05)
+    try:
+        await asyncio.sleep(0.05)
+    except asyncio.CancelledError:
+        log("cut", number)
+        raise
     log("end", number)
 
 

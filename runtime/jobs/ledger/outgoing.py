@@ -70,7 +70,7 @@ class OutgoingDeliveries:
         head: LedgerHead,
         in_next_write: Callable[[Callable[[], None]], Awaitable[object]],
     ) -> None:
-        """`in_next_write` has the ledger of the `function` call something that stages changes, and waits for the save."""
+        """`in_next_write` has the ledger call something that stages changes, and waits for the save."""
         self._service = service
         self._function = function
         self._items = items

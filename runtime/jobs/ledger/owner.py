@@ -101,6 +101,8 @@ class JobLedger:
         self._items = LedgerItems(service.store, function.stored_name)
         self._head = LedgerHead()
         self._version = 0
+        self._writer = os.urandom(10) + b"\x80"
+        """Begins the ids of its writes, in the form that an activation's have; see `RowClaim`."""
         self._missing_entry: str | None = None
         """The key of its entry in the directory, until that is saved."""
         self._saved_progress: tuple[Any, ...] = ()
@@ -507,7 +509,7 @@ class JobLedger:
         write = Write(
             self._items.row,
             self._version,
-            os.urandom(16),
+            self._writer + self._version.to_bytes(5),
             1,
             WITH_OPEN_JOBS if self._head.has_open_jobs else WITHOUT_OPEN_JOBS,
             items=tuple(items.items()),
