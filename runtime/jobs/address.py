@@ -135,7 +135,7 @@ class JobAddressCell(Cell):
             envelope.trace,
             key,
             digest=None if key is None else function.digest_of(args, kwargs),
-            caller=caller and astuple(caller),
+            caller=None if caller is None else astuple(caller),
             parent=step and (step.row, step.item, step.may_park),
             source=() if isinstance(envelope.reply_to, DeliveryAttempt) else None,
             definition=self.actor_class.name if self.actor_class.actor.by_value else None,

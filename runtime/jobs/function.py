@@ -131,6 +131,7 @@ class HostedFunction:
     def digest_of(self, args: Sequence[Any], kwargs: dict[str, Any]) -> bytes:
         """Return the digest by which a call with an idempotency key is compared, in its form for all processes."""
         *_, canonical = forms_of(self._host.codec.digest([list(args), kwargs]))
+        assert canonical is not None
         return canonical
 
     # ---- new jobs ----

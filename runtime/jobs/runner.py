@@ -9,9 +9,9 @@ where the functions take turns, and its room is the number of those whose turn h
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 from weakref import WeakSet
 
 from ringcast._timing.clock import monotonic
@@ -29,7 +29,7 @@ from .pacing import StartPacing
 
 if TYPE_CHECKING:
     from ..activation.cell import Cell
-    from ..workers.jobs.job_line import PlaceInLine
+    from ..workers.jobs.job_line import JobLine, PlaceInLine
     from .function import HostedFunction
     from .service import JobService
 
@@ -72,7 +72,7 @@ class JobRunner:
         self.present_tasks: set[str] = set()
         self.pacing = StartPacing()
         self._service = service
-        self._line = service.host.workers.job_line
+        self._line: JobLine = service.host.workers.job_line
         self._handlers: dict[HostedFunction, Message] = {}
         self._places: deque[PlaceInLine] = deque()
         self._offer = JobOffer()
@@ -255,7 +255,7 @@ class JobRunner:
             reply = ExchangeReply(*await service.ask_once(self.function.actor_class, rpc.EXCHANGE_JOBS, list(request)))
             if self._offer is offer_before or any(reply.offer):  # Otherwise a later offer has overtaken the reply.
                 self._offer = JobOffer(*reply.offer)
-            self._on_saved(reports, dict(reply.failed))
+            self._on_saved(reports, dict(cast("Sequence[tuple[int, bool]]", reply.failed)))
             self._start(reply)
         finally:
             if service.suspect_holder is self:

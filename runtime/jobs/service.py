@@ -347,7 +347,7 @@ class JobService(Service):
     def is_busy(self) -> bool:
         """Whether a job is on its way into a ledger, to a node or back. One that runs or waits does not count."""
         is_searching = self._is_searching or self._search_at <= monotonic()
-        parts = (*self.ledgers.values(), *self.runners.values())
+        parts: list[JobLedger | JobRunner] = [*self.ledgers.values(), *self.runners.values()]
         return is_searching or any(part.is_busy for part in parts)
 
     # ---- the node's life ----

@@ -26,6 +26,7 @@ from ..rows.row_items import decode, encode
 from .stored_errors import mark_final
 
 if TYPE_CHECKING:
+    from ...activation.cell import Cell
     from .cell import TransactionalCell
 
 STEP_RECEIPT = RECEIPT * 2
@@ -79,7 +80,7 @@ class StepAsk(NamedTuple):
                 return None
 
 
-def parking(cell: TransactionalCell, envelope: Envelope) -> BaseException:
+def parking(cell: Cell, envelope: Envelope) -> BaseException:
     """Return the answer with which a child workflow tells its parent's step to stop waiting until it is woken.
 
     It is a marked `CallTimeout`.
