@@ -84,10 +84,6 @@ class TracerPort(Protocol):
         """Return the `Envelope.cause` for the ticks of a timer or reminder that the running code sets."""
         ...
 
-    def cause_within(self, cause: Any) -> object:
-        """Return the `Envelope.cause` for a turn that continues the turn with this cause, and gets no span itself."""
-        ...
-
     def field(self) -> str | None:
         """Return the trace field that names the current span, if that is recorded."""
         ...

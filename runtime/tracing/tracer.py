@@ -148,10 +148,6 @@ class Tracer:
         """Return the cause of ticks. Each begins a trace of its own, which the sampler decides about."""
         return Cause(current_context(), True)
 
-    def cause_within(self, cause: Cause) -> Cause:
-        """Return the cause of a turn that runs in the span of an earlier one."""
-        return Cause(cause.origin if cause.turn is None else cause.turn, False)
-
     def around(self, invoke: Invoke) -> Invoke:
         """Return `invoke`, with each handler in the span or at least the context that its message calls for."""
 
