@@ -35,6 +35,9 @@ LOSSES_MAX = 6
 ASIDE_MAX = 256
 """The most jobs that wait for another node. Beyond that, a job runs on the node that asks."""
 
+HAD_ITS_TURN = 0.0
+"""The time in `LedgerHead.aside` of a job that was interrupted. It goes on before all lines, even during a pause."""
+
 PATIENCE = 30.0
 """Seconds for which a retry waits for a host on which it has failed too, or for another host's device."""
 
@@ -76,7 +79,7 @@ class JobHolders:
     @property
     def free_slots(self) -> int:
         """How many more jobs the limit allows, up to what one request can get."""
-        if self._head.is_paused or self._old_jobs == math.inf:
+        if self._old_jobs == math.inf:
             return 0
         return int(max(min(self._jobs.function.limit - len(self.grants) - self._old_jobs, PAGE), 0))
 
@@ -143,7 +146,7 @@ class JobHolders:
                 jobs.enter(job, WAITING, PAUSE_WITHOUT_CODE)
         elif result.status == QUEUED and len(self._head.aside) < ASIDE_MAX:
             self._head.waiting_times.add(job.stamp)
-            self._head.aside[job.id] = jobs.now + PATIENCE  # It has had its turn, so it goes before all lines.
+            self._head.aside[job.id] = HAD_ITS_TURN
         elif result.status == QUEUED:
             jobs.hand_back(job)
         elif result.status == BLOCKED:
@@ -242,9 +245,11 @@ class JobHolders:
             grants.append(tuple(self._hold(job, exchange.node, view)))
             return True
 
-        for job in [self._items[id] for id in self._head.aside]:
+        for job in self._aside():
             if len(grants) < wanted and self._has_room_in_group(job) and try_grant(job):
                 del self._head.aside[job.id]
+        if self._head.is_paused:
+            return grants
         per_group = self._jobs.function.per_group
         while len(grants) < wanted and (
             taken := await self._jobs.lines.take(wanted - len(grants), self._held_groups, per_group)
@@ -253,6 +258,11 @@ class JobHolders:
                 if not try_grant(job, is_forced=len(self._head.aside) >= ASIDE_MAX):
                     self._head.aside[job.id] = self._jobs.now + PATIENCE
         return grants
+
+    def _aside(self) -> list[JobRecord]:
+        """Return those of the jobs that are aside which no pause holds back."""
+        head = self._head
+        return [self._items[id] for id, time in head.aside.items() if time == HAD_ITS_TURN or not head.is_paused]
 
     def _hold(self, job: JobRecord, node: str, view: View) -> JobGrant:
         function = self._jobs.function
@@ -322,8 +332,9 @@ class JobHolders:
     def offers(self, view: View) -> Callable[[str], JobOffer]:
         """Return a function that tells what a node could get, as long as the ledger does not change."""
         free = self.free_slots
-        in_lines = self._jobs.lines.available(self._held_groups, self._jobs.function.per_group, free)
-        aside = [job for id in self._head.aside if free and self._has_room_in_group(job := self._items[id])]
+        most = 0 if self._head.is_paused else free
+        in_lines = self._jobs.lines.available(self._held_groups, self._jobs.function.per_group, most)
+        aside = [job for job in self._aside() if free and self._has_room_in_group(job)]
 
         def offer_for(node: str) -> JobOffer:
             if not (allowance := self._allowance(node)):

@@ -9,7 +9,7 @@ from ....actors.job_target import KEYED_PREFIX
 from ...durable.rows.reminder_table import Reminder
 from ...durable.rows.row_names import actor_of_row
 from ..ledger.head import SECOND
-from ..ledger.holders import ASIDE_MAX, JobHolders
+from ..ledger.holders import ASIDE_MAX, HAD_ITS_TURN, JobHolders
 from ..ledger.keys import events_key, list_key
 from ..ledger.lifecycle import JobLifecycle
 from ..ledger.outgoing import stage_follow_up
@@ -126,7 +126,7 @@ class OldJobAdmission:
         elif has_slot and status != BLOCKED and len(self._head.aside) < ASIDE_MAX:
             job.stamp = self._head.new_stamps(jobs.now)
             self._head.waiting_times.add(job.stamp)
-            self._head.aside[job.id] = jobs.now
+            self._head.aside[job.id] = HAD_ITS_TURN
         else:
             job.error = None if status == BLOCKED else job.error
             return False
