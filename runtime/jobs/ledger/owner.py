@@ -411,7 +411,7 @@ class JobLedger:
         exchanges = list(self._exchanges)
         jobs.now = self._host.wall_clock.now()
         jobs.function = self.function
-        sent = await self._sent.next_page(self.function)
+        sent = {} if self.migration.lacks_front else await self._sent.next_page(self.function)
         deferred = await self._bring_old_jobs(requests, sent) if self.migration.is_active else []
         await jobs.fire_timers()
         await self._expiry.continue_if_due(self._host.wall_clock.earliest())
@@ -441,7 +441,7 @@ class JobLedger:
             _resolve(request.answer, value)
         self._announce(offer_for)
         self._items.trim(self.holders.grants.keys() | self._head.aside.keys())
-        self._has_news |= self._sent.is_due or self._blocked_after is not None
+        self._has_news |= (self._sent.is_due and not self.migration.lacks_front) or self._blocked_after is not None
 
     async def _bring_old_jobs(self, requests: list[_Request], sent: dict[str, NewJob]) -> list[_Request]:
         """Migrate the jobs that a step is about. Take out what must wait for an old node, and return such requests."""

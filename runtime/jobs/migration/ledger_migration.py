@@ -84,6 +84,7 @@ class LedgerMigration:
     Attributes:
         is_beside_old_nodes: Whether a member of the view runs the release before.
         pinned: The keys that such nodes have pinned, each with its job's group.
+        lacks_front: Whether the first jobs of the old queue have yet to move. Nothing starts or is sent before them.
         next_look: If requests wait for rows that are away, the Unix time of the ledger's next step.
     """
 
@@ -123,8 +124,7 @@ class LedgerMigration:
         """Whether the task waits for another node."""
         self._has_queue = False
         """Whether the old queue may still be stored."""
-        self._lacks_front = False
-        """Whether the first jobs of the old queue have yet to move. No new job starts before them."""
+        self.lacks_front = False
         self._has_met_due_row = False
         self._has_walked = False
         """Whether a search has gone through all rows of the function's name, which costs a walk through the store."""
@@ -144,7 +144,7 @@ class LedgerMigration:
         was_beside_old_nodes = self.is_beside_old_nodes  # One may write a row during the reads, and leave.
         has_rows = is_unfinished or await has_old_rows(self._store, self._name)
         if has_rows:
-            self._lacks_front = True
+            self.lacks_front = True
             self._admission.rows_with_slot = {run.row for run in await self._queue.holders()}
         self._note_members()
         if has_rows or was_beside_old_nodes or self.is_beside_old_nodes:
@@ -218,7 +218,7 @@ class LedgerMigration:
 
         # A noted row that is away may have a job that an interrupted downgrade has left in the ledger too.
         is_unknown = not self._is_complete and not self._is_handed_over
-        must_wait = is_unknown or self._lacks_front or bool(head.old_rows)
+        must_wait = is_unknown or self.lacks_front or bool(head.old_rows)
         self._holders.set_old_jobs(Counter(self.pinned.values()), is_unknown=must_wait)
         away = {id for id in away if self._jobs.items.get(id) is None}
         self.next_look = self._jobs.now + POLL_INTERVAL if away.intersection(ids) or is_unknown else math.inf
@@ -405,8 +405,8 @@ class LedgerMigration:
         async for runs in self._queue.pages():
             free = [run for run in runs if not self._is_away(run.row)]
             await self._in_step(run.row for run in free)
-            if self._lacks_front:
-                self._lacks_front = False
+            if self.lacks_front:
+                self.lacks_front = False
                 self._wake()
             if free:
                 await self._queue.release([run.ticket for run in free])

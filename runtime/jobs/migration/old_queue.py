@@ -48,10 +48,16 @@ class OldJobQueue:
 
     async def pages(self) -> AsyncIterator[list[QueuedRun]]:
         """Yield the entries in the order of their arrival. Each page also has those that have got a slot by then."""
-        async for page in scan.items(self._store, self.row, TICKETS, ROWS_AT_ONCE):
+        after = TICKETS
+        while True:
+            items = await self._store.items(self.row, after, ROWS_AT_ONCE)
+            page = [item for item in items if item[0].startswith(TICKETS)]
             keys = [key.decode() for _, key in page]
             found = await self._store.find_items(self.row, keys) if keys else {}
             yield sorted({*await self.holders(), *(QueuedRun.of(decode(value)) for value in found.values())})
+            if len(page) < ROWS_AT_ONCE:
+                return
+            after = page[-1][0]
 
     @property
     def _owner(self) -> str:
