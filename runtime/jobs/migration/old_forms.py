@@ -158,7 +158,7 @@ class OldRunWriter:
             records.append(self._step(StepStatus.WAITING, self._failure, job.due))
         else:
             status = "queued"
-            due = job.stamp / SECOND  # Due rows are woken in this order, and so come to their queue in it.
+            due = job.stamp / SECOND  # Due rows are woken in this order, and so come to their queue roughly in it.
             metadata = metadata._replace(is_queued=True)
             records = self._notes(SlotState.REQUESTED, new_ticket(due, bytes.fromhex(self._id[:18])))
             records += [self._step(StepStatus.WAITING, self._failure)] if job.tries else []
