@@ -54,6 +54,9 @@ if TYPE_CHECKING:
     from .function import HostedFunction
     from .runner import JobRunner
 
+_PART_OF_MESSAGE = 0.75
+"""How much of a message one attempt's result and follow-ups may fill. Emitted items and other reports share it."""
+
 _DEFAULT_BACKOFF = Backoff()
 _HANDED_BACK = AttemptResult(QUEUED)
 _FOR_ANOTHER_HOST = AttemptResult(QUEUED, lacks_code=True)
@@ -303,6 +306,10 @@ class JobAttempt:
                 return self._failed(RuntimeError("the job has cancelled its own task"), None)
             error: BaseException = RuntimeError(UNCANCELLED)
             error.__cause__ = cancelled
+        except GeneratorExit as raised:
+            if running_loop() is not host.loop or asyncio.current_task() is not self.task:
+                raise  # This coroutine is being closed.
+            error = raised
         except (Exception, SystemExit, BaseExceptionGroup) as raised:
             error = raised
         else:
@@ -402,10 +409,20 @@ class JobAttempt:
         try:
             encoded = self._encode_result(value)
             follow_ups = [self._encode_follow_up(one) for one in self._follow_ups]
+            self._check_report_size(len(encoded) + sum(len(new[1]) for _, new in follow_ups))
         except (CodecError, StoreError) as error:
             return self._failed(error, None)
         stamp = self.function.result_stamp.noted_in(self._store.codec.field_history)
         return AttemptResult(DONE, encoded, result_stamp=stamp, follow_ups=follow_ups)
+
+    def _check_report_size(self, size: int) -> None:
+        """Refuse what no request could take to the ledger. That would hold up all the runner's other reports."""
+        limit = self._runner.max_message_bytes
+        if size > limit * _PART_OF_MESSAGE:
+            raise CodecError(
+                f"the result of the job {self.cell.name} and the jobs that it enqueues take {size} bytes, which is too "
+                f"much for NodeConfig(max_message_bytes={limit}). Store the data elsewhere and pass references"
+            )
 
     def _encode_result(self, value: object) -> bytes:
         codec = self._store.codec

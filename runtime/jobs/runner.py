@@ -66,6 +66,7 @@ class JobRunner:
     def __init__(self, service: JobService, function: HostedFunction) -> None:
         self.host = service.host
         self.store = service.store
+        self.max_message_bytes = service.max_message_bytes
         self.function = function
         self.attempts: dict[int, JobAttempt] = {}
         self.cells_with_tasks: WeakSet[Cell] = WeakSet()

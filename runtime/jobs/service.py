@@ -61,11 +61,19 @@ class JobService(Service):
     """
 
     def __init__(
-        self, host: Host, durable: DurableLayer, node_calls: NodeCalls, cluster: str, *, hosts_by_value: bool
+        self,
+        host: Host,
+        durable: DurableLayer,
+        node_calls: NodeCalls,
+        cluster: str,
+        *,
+        hosts_by_value: bool,
+        max_message_bytes: int,
     ) -> None:
         self.host = host
         self.store = durable.store
         self.cluster = cluster
+        self.max_message_bytes = max_message_bytes
         self.parents = durable.runs.parents
         self.ledgers: dict[str, JobLedger] = {}
         self.runners: dict[str, JobRunner] = {}

@@ -14,8 +14,10 @@ from collections.abc import Sequence
 from itertools import batched
 from typing import TYPE_CHECKING, Any
 
+from ....actors.messages import KEEP_MAX
 from ....actors.run_handle import RunStatus
 from ...durable.workflows.history.event_log import OVERHEAD, EmittedEvent, EventLog
+from ..lookup import address_of, derived_id
 from .head import LedgerHead
 from .items import PAGE, LedgerItems
 from .keys import ALIAS, COUNTED_LISTS, TIMER, JobList, due_in, events_key, just_before, list_key, timer_key
@@ -65,6 +67,14 @@ class JobLifecycle:
             self.add_parent(job, new.parent)
         return job
 
+    async def admit_unanswered(self, new: NewJob) -> JobRecord:
+        """Like `admit`, for a sent job or a follow-up. Its sender cannot learn that another caller's key has its id."""
+        job = self.items.get(new.id)
+        if job is not None and new.key is not None and job.key not in (None, new.key) and not job.has_expired(self.now):
+            new = new._replace(id=derived_id(new.id, new.key), address=address_of(new.id))
+            await self.items.load([new.id])
+        return self.admit(new)
+
     def _has_freed_its_key(self, job: JobRecord, new: NewJob) -> bool:
         """Return whether a job has expired, and `new` is no repetition of its message. A random id is never reused."""
         is_repetition = job.key is None or (bool(new.source) and list(new.source or ()) == list(job.source or ()))
@@ -108,7 +118,7 @@ class JobLifecycle:
         self._unlist(job)
         job.status = status
         job.block = None
-        job.due = None if seconds is None else self.now + seconds
+        job.due = None if seconds is None else self.now + min(seconds, KEEP_MAX)  # A backoff may be endless.
         self.items.save(job)
         if status == QUEUED:
             self._arrivals.append(job)

@@ -6,6 +6,7 @@ Each *target* is served by itself, so a function that no node hosts delays only 
 
 import asyncio
 import hashlib
+import math
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING
@@ -25,6 +26,9 @@ if TYPE_CHECKING:
 
 BATCH = 64
 """The most items in one delivery."""
+
+FIRST_BATCH = 4
+"""The most items that are read for a target while their sizes are unknown."""
 
 BATCH_BYTES = 1 << 20
 """The bytes after which a delivery takes no further item."""
@@ -76,7 +80,11 @@ class OutgoingDeliveries:
         self._items = items
         self._head = head
         self._in_next_write = in_next_write
-        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._served: set[str] = set()
+        """The targets that have a batch under way, until its deletion is staged."""
+        self._batch_sizes: dict[str, int] = {}
+        """How many of each target's items fit into a delivery, to judge by the last one."""
         self._delivered: dict[str, str] = {}
         """The last key that each target has got. Reads begin there, behind the deleted items."""
         self.is_stuck = False
@@ -84,20 +92,23 @@ class OutgoingDeliveries:
 
     def start(self) -> None:
         """After a write, serve each target that has items and is not being served."""
-        for target in self._head.outgoing:
-            if target not in self._tasks:
-                self._tasks[target] = self._service.host.background(self._deliver_batch(target))
+        for target, saved in self._head.outgoing.items():
+            if target not in self._served:
+                self._served.add(target)
+                task = self._service.host.background(self._deliver_batch(target, saved))
+                self._tasks.add(task)
+                task.add_done_callback(self._tasks.discard)
 
     def close(self) -> None:
         """Leave the rest to the ledger's next owner."""
-        for task in self._tasks.values():
+        for task in self._tasks:
             task.cancel()
 
-    async def _deliver_batch(self, target: str) -> None:
+    async def _deliver_batch(self, target: str, saved: int) -> None:
         host = self._service.host
         for failures, pause in enumerate(delays(0.05, 5.0, host.rng), 1):
             try:
-                keys = await self._deliver(target)
+                keys = await self._deliver(target, saved)
                 await self._in_next_write(partial(self._delete, target, keys))
             except RingcastError as error:
                 self.is_stuck = True
@@ -109,17 +120,19 @@ class OutgoingDeliveries:
                 self.is_stuck = False
                 return
 
-    async def _deliver(self, target: str) -> list[str]:
-        """Deliver a target's first items, and return their keys."""
+    async def _deliver(self, target: str, saved: int) -> list[str]:
+        """Deliver the first of a target's `saved` items, and return their keys."""
         prefix = outgoing_prefix(target)
+        after = self._delivered.get(target, just_before(prefix))
+        most = min(saved, self._batch_sizes.get(target, FIRST_BATCH))  # A further item could be a large result.
         batch: dict[str, bytes] = {}
         size = 0
-        for key, value in await self._items.stored_range(
-            prefix, self._delivered.get(target, just_before(prefix)), BATCH
-        ):
+        for key, value in await self._items.stored_range(prefix, after, most):
             if size < BATCH_BYTES:
                 batch[key] = value
                 size += len(value)
+        if batch:
+            self._batch_sizes[target] = min(math.ceil(len(batch) * BATCH_BYTES / size), BATCH)
         values = [decode(value) for value in batch.values()]
         if target.startswith(FUNCTION):
             await self._service.enqueue_by_name(target.removeprefix(FUNCTION), values)
@@ -129,7 +142,7 @@ class OutgoingDeliveries:
 
     def _delete(self, target: str, keys: list[str]) -> None:
         """The write that follows starts the next batch."""
-        del self._tasks[target]
+        self._served.remove(target)
         self._items.changes.update(dict.fromkeys(keys))
         add_count(self._head.outgoing, target, -len(keys))
         if keys:

@@ -32,7 +32,7 @@ from .keys import GROUP, HEAD, JobList
 from .lifecycle import JobLifecycle
 from .lines import JobLines
 from .outgoing import OutgoingDeliveries
-from .records import CANCELLED, ENDED, JobRecord, NewJob, decode
+from .records import CANCELLED, ENDED, INLINE_BYTES, JobRecord, NewJob, decode
 from .schedule import JobSchedule
 from .sent_jobs import SentJobs
 
@@ -46,6 +46,9 @@ WATCH_SECONDS = 10.0
 
 ERASURE_PATIENCE = 2.0
 """Seconds for which an erasure waits for the end of its job's attempt, which has the slot until then."""
+
+ENQUEUED_BYTES = 1 << 20
+"""A step takes no further large arguments beyond this, so that those delay no write for long."""
 
 type JobChange = Literal["cancel", "force", "retry", "erase", "handled"]
 """``force`` cancels without waiting for the attempt to stop, and also a failed job that waits for an operator.
@@ -61,11 +64,15 @@ class JobState(NamedTuple):
 
 
 class _Request(NamedTuple):
-    """`stage` is awaited in the next step, once the records of `ids` are loaded. It returns the answer."""
+    """`stage` is awaited in a step, once the records of `ids` are loaded. It returns the answer.
+
+    That is the next step, unless the request has `large_bytes` of arguments, and must wait behind other such requests.
+    """
 
     ids: Sequence[str]
     stage: Callable[[], Awaitable[Any]]
     answer: asyncio.Future[Any]
+    large_bytes: int
 
 
 class _Watcher(NamedTuple):
@@ -136,9 +143,13 @@ class JobLedger:
         new_jobs = [NewJob(*parts) for parts in jobs]
 
         async def stage() -> list[tuple[Any, ...]]:
-            return [self._state_of(self.jobs.admit(new)) for new in new_jobs]
+            jobs = self.jobs
+            return [
+                self._state_of(await jobs.admit_unanswered(new) if new.source else jobs.admit(new)) for new in new_jobs
+            ]
 
-        return await self._request([new.id for new in new_jobs], stage)
+        large_bytes = sum(len(new.call) for new in new_jobs if len(new.call) > INLINE_BYTES)
+        return await self._request([new.id for new in new_jobs], stage, large_bytes)
 
     async def look_up(self, ids: Sequence[str]) -> tuple[list[tuple[Any, ...]], bool]:
         """Return the `JobState` of each id that has a job, even an expired one, and whether sent jobs are backed up."""
@@ -265,11 +276,11 @@ class JobLedger:
         what = f"the ledger of {self.function.stored_name} on node {self._host.node_id} has closed: {cause}"
         return Unreachable(what, certainty=MAYBE_EXECUTED, node=self._host.node_id)
 
-    async def _request[R](self, ids: Sequence[str], stage: Callable[[], Awaitable[R]]) -> R:
+    async def _request[R](self, ids: Sequence[str], stage: Callable[[], Awaitable[R]], large_bytes: int = 0) -> R:
         if self.is_closed:
             raise self._refusal(RuntimeError("it has moved or failed"))
         answer: asyncio.Future[R] = self._host.loop.create_future()
-        self._requests.append(_Request(ids, stage, answer))
+        self._requests.append(_Request(ids, stage, answer, large_bytes))
         self._wake()
         return await answer
 
@@ -406,8 +417,8 @@ class JobLedger:
     async def _step(self) -> None:
         """Apply all requests, and all that is due, in one write. The order is that which the parts ask for."""
         jobs = self.jobs
-        requests = list(self._requests)
-        count = len(requests)
+        count = len(self._requests)
+        requests, excess = _split_by_size(self._requests)
         exchanges = list(self._exchanges)
         jobs.now = self._host.wall_clock.now()
         jobs.function = self.function
@@ -425,14 +436,14 @@ class JobLedger:
         await self._items.load([*(new.id for new in sent.values()), *(id for one in requests for id in one.ids)])
         for new in sent.values():
             # A poller of 0.12 may be delivering the same message. Until 0.14.
-            jobs.admit(new._replace(source=()) if self.migration.is_beside_old_nodes else new)
+            await jobs.admit_unanswered(new._replace(source=()) if self.migration.is_beside_old_nodes else new)
         await self._review_blocked()
         if self._may_tick:
             await self.schedule.tick_if_due(self._host.wall_clock.latest(), self.migration.pinned)
         answers = [await request.stage() for request in requests]
 
         await self._write(list(sent))
-        self._requests[:count] = deferred
+        self._requests[:count] = deferred + excess
         del self._exchanges[: len(exchanges)]
         offer_for = self.holders.offers(view)
         for (exchange, answer), granted in zip(settled, grants, strict=True):
@@ -442,6 +453,7 @@ class JobLedger:
         self._announce(offer_for)
         self._items.trim(self.holders.grants.keys() | self._head.aside.keys())
         self._has_news |= (self._sent.is_due and not self.migration.lacks_front) or self._blocked_after is not None
+        self._has_news |= bool(excess)
 
     async def _bring_old_jobs(self, requests: list[_Request], sent: dict[str, NewJob]) -> list[_Request]:
         """Migrate the jobs that a step is about. Take out what must wait for an old node, and return such requests."""
@@ -559,6 +571,20 @@ class JobLedger:
                 self._offered[node] = offer
                 self._service.tell_runner(node, self.function, offer)
         self._to_tell.clear()
+
+
+def _split_by_size(requests: Sequence[_Request]) -> tuple[list[_Request], list[_Request]]:
+    """Return the requests that fit into one write, and the others."""
+    fitting: list[_Request] = []
+    excess: list[_Request] = []
+    size = 0
+    for request in requests:
+        if request.large_bytes and size >= ENQUEUED_BYTES:
+            excess.append(request)
+        else:
+            fitting.append(request)
+            size += request.large_bytes
+    return fitting, excess
 
 
 def _resolve[R](answer: asyncio.Future[R], value: R) -> None:
