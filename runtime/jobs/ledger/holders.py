@@ -147,6 +147,7 @@ class JobHolders:
         elif result.status == QUEUED and len(self._head.aside) < ASIDE_MAX:
             self._head.waiting_times.add(job.stamp)
             self._head.aside[job.id] = HAD_ITS_TURN
+            self._items.save(job)  # It may have lost a node, and the head alone would cause no write.
         elif result.status == QUEUED:
             jobs.hand_back(job)
         elif result.status == BLOCKED:

@@ -11,13 +11,14 @@ import pytest
 from ringcast import Backoff, StoreError, current_job, job, start, using
 from ringcast.errors import NOT_SENT
 from ringcast.runtime.durable.access.node_store import NodeStore
+from ringcast.runtime.jobs.ledger.holders import LOSSES_MAX
 from ringcast.runtime.jobs.ledger.outgoing import FUNCTION, outgoing_prefix
 from ringcast.runtime.jobs.service import JobService
 from ringcast.testing import cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
 from tests.unit.runtime.durable.workflows.chats import credential
 
-from .functions import attempts, begin, plain
+from .functions import attempts, begin, on_loop, plain
 from .functions import forget_attempts as forget_attempts
 
 
@@ -111,3 +112,15 @@ async def test_a_client_that_uses_the_id_of_a_members_key_suppresses_no_job(way:
         result = await (await c.enqueue(keyed, "member")).result()
         assert len(attempts) == 2
         assert await c.job_handle(plain, id).result() == result
+
+
+@simulated
+async def test_the_losses_of_a_job_are_remembered_when_its_ledger_is_lost_with_it() -> None:
+    async with cluster(1) as c:
+        id = (await c.enqueue(on_loop, "crashing", 40)).id
+        for _ in range(LOSSES_MAX):
+            await asyncio.sleep(5)
+            await c.kill(0)
+            await c.start(0)
+        await asyncio.sleep(5)
+        assert await c.job_handle(on_loop, id).status() == "failed"
