@@ -109,7 +109,8 @@ class LedgerRows:
         now = self._service.host.wall_clock.now()
         for function, head in self._heads.items():
             grants = head.grants()
-            if not (grants or head.waiting_times.periods or head.is_paused or head.counts.keys() - {JobList.DELAYED}):
+            has_pause = head.is_paused or head.has_old_pause  # The former queue would show a pause that has ended.
+            if not (grants or head.waiting_times.periods or has_pause or head.counts.keys() - {JobList.DELAYED}):
                 continue
             running = self._oversight.listing(function).running(head)
             lost = WaitingTimes(sorted([token, 1] for id, (_, token) in grants.items() if id not in running))
