@@ -18,7 +18,7 @@ from ringcast.testing import cluster, simulated, wait_for_sent_work
 from tests.fake_tables import FakeTables
 from tests.unit.runtime.durable.workflows.chats import credential
 
-from .functions import attempts, begin, on_loop, plain
+from .functions import attempts, begin, plain
 from .functions import forget_attempts as forget_attempts
 
 
@@ -33,6 +33,12 @@ async def forwarding(label: str, key: str | None = None) -> None:
 async def patient(*, fails: bool) -> None:
     if fails:
         raise LookupError
+
+
+@job(name="faults.silent")
+async def silent() -> None:
+    """Emit nothing, since that would save the job's record."""
+    await asyncio.Event().wait()
 
 
 @job(name="faults.exiting")
@@ -117,10 +123,10 @@ async def test_a_client_that_uses_the_id_of_a_members_key_suppresses_no_job(way:
 @simulated
 async def test_the_losses_of_a_job_are_remembered_when_its_ledger_is_lost_with_it() -> None:
     async with cluster(1) as c:
-        id = (await c.enqueue(on_loop, "crashing", 40)).id
+        id = (await c.enqueue(silent)).id
         for _ in range(LOSSES_MAX):
             await asyncio.sleep(5)
             await c.kill(0)
             await c.start(0)
         await asyncio.sleep(5)
-        assert await c.job_handle(on_loop, id).status() == "failed"
+        assert await c.job_handle(silent, id).status() == "failed"
