@@ -29,7 +29,9 @@ class OnNode(NamedTuple):
 
     @property
     def is_suspended(self) -> bool:
-        """Whether the node has stopped the job's process, because its lease has expired."""
+        """Whether the job's machine is paused, or its node has stopped the process because its lease has expired."""
+        if self.node.node.process.is_paused:
+            return True
         suspended = self.node.node._parts.workers.links._suspended
         return any(process in suspended for process in self.cell.processes or ())
 

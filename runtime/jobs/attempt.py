@@ -91,7 +91,7 @@ class JobAttempt:
     Attributes:
         cell: Its cell.
         place: The place of a plain function in the node's line for processes.
-        task: The task that makes it.
+        task: The task that makes it, until it has a `result`.
         began: The monotonic time at which the function was called.
         items: What it has emitted since its last saved report, encoded.
         saved_items: How many items it had emitted before those.
@@ -169,6 +169,7 @@ class JobAttempt:
 
     def _end(self, result: AttemptResult) -> None:
         set_turn(None)
+        del self.task  # Its context leads back here, which would be a cycle.
         cell = self.cell
         cell.has_ended = True
         if cell.tasks and result.status in ENDED:

@@ -25,6 +25,7 @@ from ..flow.wakeup import Signal
 from ..transport import rpc
 from .attempt import JobAttempt
 from .ledger.exchanges import AttemptReport, ExchangeReply, JobExchange, JobGrant, JobOffer
+from .ledger.records import DONE
 from .pacing import StartPacing
 
 if TYPE_CHECKING:
@@ -84,6 +85,8 @@ class JobRunner:
         self._long: dict[int, JobAttempt] = {}
         """The attempts that have run for `LONG_RUN`, if the ledger has yet to hear of that."""
         self._next_items = 0.0
+        self._has_succeeded_last = False
+        """A node on which jobs fail at once must not take further ones ahead."""
         self._is_asking = False
         self._is_closed = False
         self._woken = Signal()
@@ -141,6 +144,7 @@ class JobRunner:
     def on_result(self, attempt: JobAttempt) -> None:
         """Report that an attempt has ended."""
         self.function.actor_class.ended_turns += 1
+        self._has_succeeded_last = attempt.result is not None and attempt.result.status == DONE
         if self._is_closed:
             attempt.on_saved(None)
         else:
@@ -187,7 +191,7 @@ class JobRunner:
         """Return how many jobs may be taken beyond the free processes."""
         function = self.function
         is_brief = self._line.mean_seconds.get(function.job.name, math.inf) < BRIEF_SECONDS
-        if function.limit < math.inf or function.device is not None or not is_brief:
+        if function.limit < math.inf or function.device is not None or not (is_brief and self._has_succeeded_last):
             return 0
         places = [one.place for one in self.attempts.values() if one.result is None and one.place is not None]
         brief_since = monotonic() - BRIEF_SECONDS
