@@ -7,7 +7,7 @@ cannot act.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CallError, Certainty, Unreachable
@@ -166,6 +166,10 @@ class ActorHost:
     def exclusive_turn(self) -> ExplicitTurn:
         """Return a block that has the actor to itself, and whose changes are saved in one transaction at its end."""
         return ExplicitTurn(self._cell)
+
+    def watch_passed_on(self, watcher: Callable[[object], None]) -> None:
+        """Have `watcher` called with each value that the running exclusive turn stores outside the state, or sends."""
+        self._cell.require_transaction("a step").on_passed_on = watcher
 
     def begin_background_call(self, turn: Turn, task: asyncio.Task[Any]) -> None:
         """Count `task` as a running call of the actor, for which a move waits, until `end_background_call`."""

@@ -378,6 +378,7 @@ class LiveTopic[T](Topic[T]):
                 deadline = turn.envelope.deadline
         await topics.refuse_if_only_kept(self.name, deadline)  # while a durable turn can still fail
         if turn is not None and (transaction := open_transaction()) is not None:
+            transaction.note_passed_on(message)
             transaction.defer(partial(topics.publish, self.name, packed))
             return
         if not topics.try_publish(self.name, packed):

@@ -2,7 +2,7 @@
 
 A method may put an argument into the state. Without a copy the workflow would then share that object with the state,
 but only until it is next replayed, and so could decide differently afterwards. The workflow does not see a change
-to the copy, so that fails the step, unless the method has returned the copy or has put it into the state.
+to the copy, so that fails the step, unless the method has returned, stored or sent the copy.
 """
 
 from __future__ import annotations
@@ -30,13 +30,14 @@ class ArgumentCopies:
         call: The method, bound to the copies.
     """
 
-    __slots__ = ("_codec", "_copies", "call")
+    __slots__ = ("_actor", "_codec", "_copies", "call")
 
-    def __init__(self, call: Callable[[], Any], codec: Codec) -> None:
+    def __init__(self, call: Callable[[], Any], codec: Codec, actor: object) -> None:
         """Copy the arguments of `call`, which is a `partial` if there are any."""
+        self._actor = actor
         self._codec = codec
         self._copies: list[tuple[object, bytes]] = []
-        """Each copy, with its encoding before the call."""
+        """Each copy, with its encoding before the call, or when it was last stored or sent."""
         self.call = call
         if isinstance(call, partial):
             method: Callable[..., Any] = call.func
@@ -54,14 +55,24 @@ class ArgumentCopies:
             return value  # What cannot be encoded cannot get into the state either.
         return copy
 
-    def has_lost_change(self, result: object, actor: object) -> bool:
-        """Return whether the method has changed a copy that neither its `result` nor the actor's state holds."""
-        holders = [result, getattr(actor, "state", None)]
-        for copy, before in self._copies:
+    def note_passed_on(self, value: object) -> None:
+        """Accept the changes so far to each copy in a value that the method has stored or sent."""
+        for position, (copy, _) in enumerate(self._copies):
+            if self._holds(value, copy):
+                with contextlib.suppress(CodecError):
+                    self._copies[position] = copy, self._codec.pack(copy)
+
+    def has_lost_change(self, result: object) -> bool:
+        """Return whether a copy has a change that was not passed on, and that neither `result` nor the state holds."""
+        holders = [result, getattr(self._actor, "state", None)]
+        for copy, accepted in self._copies:
             with contextlib.suppress(CodecError):
-                if self._codec.pack(copy) == before:
+                if self._codec.pack(copy) == accepted:
                     continue
-            # A search that gave up would fail a correct step. Both holders are stored, which limits their size.
-            if not refers_in_any_way_to(holders, {id(copy)}, not_through=(), owner=actor, limit=sys.maxsize):
+            if not self._holds(holders, copy):
                 return True
         return False
+
+    def _holds(self, holder: object, copy: object) -> bool:
+        # A search that gave up would fail a correct step. Each holder is stored or sent, which limits its size.
+        return refers_in_any_way_to(holder, {id(copy)}, not_through=(), owner=self._actor, limit=sys.maxsize)
