@@ -18,6 +18,7 @@ import msgpack
 
 from ringcast.errors import CodecError
 
+from ...actors.naming import MAIN_MODULES, main_module_name
 from .call_stamp import is_built_in
 from .extensions import Code
 from .hints import hints_of
@@ -45,7 +46,10 @@ class ResultStamp:
     def __init__(self, function: Callable[..., Any] | None) -> None:
         """Describe a function. None stands for unknown code."""
         annotation = Any if function is None or is_built_in(function) else result_annotation(function)
-        name = f"{getattr(function, '__module__', '')}:{getattr(function, '__qualname__', '<unnamed>')}"
+        module = getattr(function, "__module__", "")
+        if module in MAIN_MODULES:  # Other processes import the script, as ``ringcast check`` does.
+            module = main_module_name() or "__main__"
+        name = f"{module}:{getattr(function, '__qualname__', '<unnamed>')}"
         # Several local functions may have one name.
         self._stamp = TypeStamp(annotation, place="" if "<" in name else f"result of {name}")
         self.digest = 0 if annotation is Any else self._stamp.digest

@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from collections.abc import Awaitable, Callable
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
 from typing import Any
 
 import pytest
 
 from ringcast import CodecError, Node, start, using
 from ringcast.actors.patience import AUTOMATIC_KEY
+from ringcast.runtime.codec.field_history import FieldHistory
+from ringcast.runtime.codec.result_stamp import ResultStamp
 from ringcast.stores import MemoryStore
 from ringcast.testing import simulated
 from tests.unit.runtime.codec.test_field_history import as_0_12, lasting_store
@@ -142,3 +147,24 @@ async def test_a_replay_reads_a_step_by_its_present_type(callee: str, annotation
         await asyncio.sleep(60)
         assert shop.SEEN.get(key) == expected
         assert shop.RUNS == []
+
+
+LIST_OF_3 = b"\x91\x03"
+
+
+def test_a_step_of_a_script_has_the_same_history_when_that_is_imported(monkeypatch: pytest.MonkeyPatch) -> None:
+    def stamp_of(module: str, annotation: str) -> ResultStamp:
+        names: dict[str, Any] = {"__name__": module}
+        exec(f"def quote() -> {annotation}: ...", names)
+        return ResultStamp.of_step(names["quote"])
+
+    history = FieldHistory()
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "__main__", module_from_spec(ModuleSpec("shop", None)))
+        recorded = stamp_of("__main__", "int").stamped_step(LIST_OF_3, history)
+    [stamp] = history.unrecorded_stamps
+    for name, version in stamp.versions.items():
+        history.add_start(name, version)
+
+    with pytest.raises(CodecError, match="stored as int, but declared as str"):
+        stamp_of("shop", "str").fitted_step(3, recorded, history)
