@@ -174,8 +174,10 @@ class JobRunner:
             return 0
         function = self.function
         if function.is_async:  # Its jobs are spread evenly over the hosts.
+            share, rest = divmod(int(function.limit), len(function.hosts))
+            share += function.hosts.index(self.host.node_id) < rest
             running = len(self.attempts) - len(self._ended)
-            return max(math.ceil(function.limit / len(function.hosts)) - running, 0)
+            return max(max(share, 1) - running, 0)
 
         # Each ended attempt frees a slot, for which a job may be waiting.
         wanted = self._offer.jobs + len(self._ended) + self._may_take_suspect

@@ -243,6 +243,7 @@ class JobService(Service):
         ):
             return
         self._search_at = min(self._search_at, monotonic() + seconds)
+        self._is_searching |= not seconds
         self._search_woken()
         if self._search is None:
             self._search = host.background(self._keep_searching())
@@ -263,7 +264,7 @@ class JobService(Service):
                     pass  # The store cannot keep jobs, as ``enqueue`` says.
                 except RingcastError:
                     self.reopen_later()
-            self._is_searching = False
+            self._is_searching = self._search_at <= monotonic()
 
     async def _open_if_used(self, job: AnyJob) -> None:
         """Have a function's ledger opened if it has a schedule or has stored anything. An unused one gets no row."""
@@ -353,10 +354,12 @@ class JobService(Service):
 
     @property
     def is_busy(self) -> bool:
-        """Whether a job is on its way into a ledger, to a node or back. One that runs or waits does not count."""
-        is_searching = self._is_searching or self._search_at <= monotonic()
+        """Whether a job is on its way into a ledger, to a node or back. One that runs or waits does not count.
+
+        It reads no clock, because a simulation asks from outside the node.
+        """
         parts: list[JobLedger | JobRunner] = [*self.ledgers.values(), *self.runners.values()]
-        return is_searching or any(part.is_busy for part in parts)
+        return self._is_searching or any(part.is_busy for part in parts)
 
     # ---- the node's life ----
 

@@ -224,7 +224,7 @@ def gateway(operator: Operator) -> None:
 # ---- checking and backing up ----
 
 
-@case("check", "store backup", "store init", "store restore", "store copy")
+@case("check", "store backup", "store init", "store restore", "store copy", "store downgrade")
 def check_and_back_up(operator: Operator) -> None:
     size = operator.size
     deployment = operator.deployment
@@ -246,6 +246,7 @@ def check_and_back_up(operator: Operator) -> None:
     restored = operator.json(f"store restore {folder}/backup --store sqlite:///{folder}/restored.db")
     copied = operator.json(f"store copy sqlite:///{folder}/restored.db sqlite:///{folder}/copied.db")
     assert backup["rows"] == restored["rows"] == copied["rows"]
+    assert operator.json(f"store downgrade --store sqlite:///{folder}/copied.db")["jobs"] >= size.jobs
 
 
 @case("checkpoints backup", "checkpoints delete", "checkpoints restore")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
 from ringcast._timing.yielding import pause
-from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, RingcastError, StoreError, Unreachable
+from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CodecError, ConfigError, RingcastError, StoreError, Unreachable
 
 from ...durable.rows.ledger_rows import WITH_OPEN_JOBS, WITHOUT_OPEN_JOBS
 from ...flow.wakeup import Signal
@@ -271,8 +271,8 @@ class JobLedger:
                 watcher.news.cancel()
 
     def _refusal(self, cause: Exception) -> Exception:
-        if isinstance(cause, StoreError):
-            return cause  # Callers tell an absent lender or a full disk by it.
+        if isinstance(cause, ConfigError | StoreError):
+            return cause  # Callers tell a missing store, an absent lender or a full disk by it.
         what = f"the ledger of {self.function.stored_name} on node {self._host.node_id} has closed: {cause}"
         return Unreachable(what, certainty=MAYBE_EXECUTED, node=self._host.node_id)
 
@@ -346,8 +346,7 @@ class JobLedger:
             return False
         if self._has_news or self._is_stepping or not self.is_loaded or self.migration.is_busy:
             return True
-        is_delivering = bool(self._head.outgoing) and not self._outgoing.is_stuck
-        return is_delivering or self.next_due <= self._host.wall_clock.now()
+        return bool(self._head.outgoing) and not self._outgoing.is_stuck
 
     def _seconds_until_due(self) -> float:
         clock = self._host.wall_clock
