@@ -44,6 +44,11 @@ def jobs_in_ledger(snapshot: StoreSnapshot, function: str) -> Iterator[PendingJo
             yield PendingJob(target.removeprefix(FUNCTION), new.id, new.call)
 
 
+def has_schedule(snapshot: StoreSnapshot, function: str) -> bool:
+    """Return whether a function's ledger has a next time, which is stored like a reminder."""
+    return LedgerHead.read(snapshot.item(ledger_row(function), HEAD)).schedule is not None
+
+
 def check_job(job: PendingJob, actor_class: HostedClass, codec: Codec) -> list[CheckProblem]:
     """Return the problems that this class's function, or its ``on_failure``, would have with a job."""
     function = actor_class.actor.messages[JOB_HANDLER].function

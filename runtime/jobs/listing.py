@@ -162,6 +162,8 @@ class JobListing:
         if not place and is_job_id(id) and (jobs := await self.with_ids([id])):
             return jobs, None
         head = await self.head()
+        if not (is_job_id(id) or head.has_aliases):  # Only a job with an alias has a key that its caller has spelled.
+            return [], None
         page = await _take(self._entries(head, RunSelector(), place), SEARCHED)
         # Only a job with an idempotency key has other ids than that under which it is stored.
         jobs = await self._read_entries(head, [one for one in page if one.id.startswith(KEYED_PREFIX)])

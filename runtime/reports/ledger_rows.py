@@ -16,7 +16,7 @@ from ...actors.job_target import JOB_HANDLER
 from ..jobs.ledger.head import SECOND, LedgerHead, WaitingTimes
 from ..jobs.ledger.keys import JobList
 from ..jobs.ledger.records import JobRecord
-from ..jobs.listing import ids_of
+from ..jobs.listing import JobListing, ids_of
 from ..jobs.oversight import stuck_row
 from .job_rows import slots_of
 from .shapes import FailedJobsRow, FailureRow, LostNodeJobRow, RunQueueRow, WaitingJobsRow
@@ -29,7 +29,7 @@ STORE_SECONDS = 0.4
 """Seconds for which a report waits for the store. After that it uses what the earlier ones have read."""
 
 EXAMPLES_KEPT = 10.0
-"""Seconds for which an example serves, unless the counts of its list change."""
+"""Seconds for which the example of a blocked job serves. The head says when the other lists have changed."""
 
 SEARCHED = 1000
 """Among how many of a list's latest jobs the examples are looked for."""
@@ -46,6 +46,18 @@ class _Examples:
         self.counts = ""
         """The list's counts at the time of the last read."""
         self.expires = -math.inf
+
+
+async def _search_examples(listing: JobListing, head: LedgerHead, name: JobList) -> dict[str, JobRecord]:
+    latest: dict[str, JobRecord] = {}
+    searched = 0
+    async for page in listing.pages_in(head, name, 1):
+        for job in page:
+            latest.setdefault(job.record.exception, job.record)
+        searched += len(page)
+        if searched >= SEARCHED or latest.keys() >= head.causes.get(name, {}).keys():
+            break
+    return latest
 
 
 class LedgerRows:
@@ -86,16 +98,13 @@ class LedgerRows:
         examples = self._examples[function, name]
         causes = head.causes.get(name, {})
         counts = repr((head.counts.get(name), causes))
-        if counts == examples.counts and monotonic() < examples.expires:
+        if counts == examples.counts and (causes or monotonic() < examples.expires):
             return
-        latest: dict[str, JobRecord] = {}
-        searched = 0
-        async for page in self._oversight.listing(function).pages_in(head, name, 1):
-            for job in page:
-                latest.setdefault(job.record.exception, job.record)
-            searched += len(page)
-            if searched >= SEARCHED or latest.keys() >= causes.keys():
-                break
+        listing = self._oversight.listing(function)
+        named = await listing.with_ids(id for _, _, id in causes.values() if id)
+        latest = {job.record.exception: job.record for job in named if job.record.listed_in is name}
+        if not causes or latest.keys() < causes.keys():
+            latest = await _search_examples(listing, head, name) | latest
         # A rare cause may be hidden behind a frequent one by now.
         examples.jobs = {cause: job for cause, job in examples.jobs.items() if cause in causes} | latest
         examples.counts = counts
@@ -146,7 +155,7 @@ class LedgerRows:
         """Describe the failed or the retrying jobs, by their function and exception."""
         for function, head in self._heads.items():
             examples = self._examples.get((function, name), _Examples()).jobs
-            for exception, (count, first_stamp) in head.causes.get(name, {}).items():
+            for exception, (count, first_stamp, _) in head.causes.get(name, {}).items():
                 job = examples.get(exception)
                 yield {
                     "actor_class": function,

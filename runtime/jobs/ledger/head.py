@@ -104,8 +104,8 @@ class LedgerHead:
         outgoing: The number of items that wait for each target.
         schedule: The stored form of the `Reminder` for the next scheduled job.
         scheduled_job: The id of the latest scheduled job.
-        causes: For the lists of retrying and of failed jobs, by the class of the exception: the number of jobs, and the
-            stamp since which there have been any.
+        causes: For the lists of retrying and of failed jobs, by the class of the exception: the number of jobs, the
+            stamp since which there have been any, and the id of the latest, unless that has left.
         old_rows: The rows of an earlier release that jobs are moving from or to; see `migration.row_transfer`.
         has_old_pause: Whether the function's former queue was paused at the last look.
         old_ids_until: The Unix time until which such rows may have jobs that no search finds.
@@ -127,7 +127,7 @@ class LedgerHead:
     outgoing: dict[str, int] = field(default_factory=dict[str, int])
     schedule: list[Any] | None = None
     scheduled_job: str | None = None
-    causes: dict[str, dict[str, list[int]]] = field(default_factory=dict[str, dict[str, list[int]]])
+    causes: dict[str, dict[str, list[Any]]] = field(default_factory=dict[str, dict[str, list[Any]]])
     old_rows: dict[str, int] = field(default_factory=dict[str, int])
     has_old_pause: bool = False
     old_ids_until: float = 0.0
@@ -196,8 +196,12 @@ class LedgerHead:
         add_count(self.counts, name, change)
         if name in (JobList.RETRYING, JobList.FAILED):
             causes = self.causes.setdefault(name, {})
-            tally = causes.setdefault(job.exception, [0, job.stamp])
+            tally = causes.setdefault(job.exception, [0, job.stamp, ""])
             tally[0] += change
+            if change > 0:
+                tally[2] = job.id
+            elif tally[2] == job.id:
+                tally[2] = ""
             if tally[0] <= 0:
                 del causes[job.exception]
 
