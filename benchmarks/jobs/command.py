@@ -70,9 +70,9 @@ LONG_QUEUES = {
 }
 CASES = [*BURSTS, *LONG_QUEUES]
 BURST_GOALS = [
-    ("async", "celery", 1.4),
-    ("plain", "celery", 1),
-    ("async", "pgqueuer-shared", 1),
+    ("async", "celery", 2.5),
+    ("plain", "celery", 2),
+    ("async", "pgqueuer-shared", 2),
     ("queue", "pgqueuer", 0.8),
     ("queue", "celery", 3),
     ("workflow", "dbos", 2),

@@ -166,7 +166,8 @@ class OldJobRow:
         if not self.other_messages:
             return None
         outbox = self._extents[OUTBOX]._replace(first=0, end=len(self.other_messages))
-        return with_head(None, encode([{OUTBOX: outbox}, []]))
+        head: list[Any] = [{OUTBOX: outbox}, []]
+        return with_head(None, encode(head))
 
     def _under(self, prefix: str) -> Iterator[tuple[str, bytes]]:
         return ((key, value) for key, value in self._items.items() if key.startswith(prefix))

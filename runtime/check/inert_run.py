@@ -73,13 +73,13 @@ class InertActorHost(ActorHost):
         handler_error: The exception with which the handler has ended, if any.
     """
 
-    epoch = 0
-    row_name = ""
-    is_serving = True
-    is_shutting_down = False
-    is_sound = True
-    has_failed = False
-    is_ready = False
+    epoch: Any = 0
+    row_name: Any = ""
+    is_serving: Any = True
+    is_shutting_down: Any = False
+    is_sound: Any = True
+    has_failed: Any = False
+    is_ready: Any = False
 
     def __init__(self, cell: InertCell) -> None:
         self.loop = asyncio.get_running_loop()
@@ -143,9 +143,9 @@ class InertRunHost(RunHost):
     """
 
     execution: Execution
-    may_continue = True
-    has_events = False
-    can_be_woken_by_child = False
+    may_continue: Any = True
+    has_events: Any = False
+    can_be_woken_by_child: Any = False
 
     def __init__(self, run: StoredRun, handover: ExecutionHandover) -> None:
         self.id = run.id

@@ -65,7 +65,7 @@ class FieldHistory:
 
     def load(self, packed: bytes | None) -> None:
         """Take over a stored history."""
-        parts = _msgpack.unpackb(packed, strict_map_key=False) if packed else {}
+        parts: dict[str, Any] = _msgpack.unpackb(packed, strict_map_key=False) if packed else {}
         self.versions = parts.get("versions", {})
         self.returning = parts.get("returning", {})
         self.stamps = parts.get("stamps", {})

@@ -7,7 +7,7 @@ repeated if a node has fenced it. A change that is there already is not made aga
 import os
 import uuid
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, cast
 
 from ringcast.errors import MAYBE_EXECUTED, RunCancelled, StaleActivation, VersionConflict
 from ringcast.legacy.job_rows import OldJob, OldJobRow
@@ -117,7 +117,7 @@ class OldRows:
             if any(map(is_same, others)):
                 return None
             state, head = split_head(write.payload)
-            extents, garbage = decode(head or encode([{}, []]))
+            extents, garbage = cast("list[Any]", decode(head) if head else [{}, []])
             runs = Extent(*extents[RUNS]) if RUNS in extents else Extent.new("p")
             run = OldRunWriter(old, self._cancellation).run(runs.prefix)
             if run.is_live:
@@ -185,10 +185,13 @@ class OldRows:
         """Pause or resume a function's queue."""
 
         async def change(write: Write) -> Write | None:
-            summary = {} if write.payload is None else self.codec.unpack_stored(write.payload, for_migration=True)[1]
+            summary: dict[str, Any] = {}
+            if write.payload is not None:
+                summary = self.codec.unpack_stored(write.payload, for_migration=True)[1]
             if bool(summary.get("is_paused")) == is_paused:
                 return None
-            return write._replace(payload=encode([FORMAT, summary | {"is_paused": is_paused}, []]), due=AT_ONCE)
+            parts: list[Any] = [FORMAT, summary | {"is_paused": is_paused}, []]
+            return write._replace(payload=encode(parts), due=AT_ONCE)
 
         await self._change(old_queue_row(function), change)
 
