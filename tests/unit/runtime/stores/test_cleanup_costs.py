@@ -1,4 +1,4 @@
-"""The statements that a job costs after its end, and those of an idle node, on the real stores."""
+"""The statements that a run or a job costs after its end, and those of an idle node, on the real stores."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from typing import Any
 
 import pytest
 
-from ringcast import Node, NodeConfig, job
+from ringcast import DurableActor, Node, NodeConfig, handler, job, start
 from ringcast.runtime.durable import poll
 from ringcast.runtime.durable.access import scan
 from ringcast.runtime.durable.rows.row_items import ONLY_FAILED
 from ringcast.runtime.durable.workflows.handles import expiry
+from ringcast.runtime.jobs.ledger.keys import HEAD, ledger_row
 from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from ringcast.runtime.stores.redis.store import RedisStore
 from ringcast.stores import Claim, with_removal
@@ -27,8 +28,14 @@ IDLE_ROWS_OF_EACH_KIND = 100
 DAY = 86_400.0
 
 
-@job(name="costs.export")
-async def export(number: int) -> int:
+class Export(DurableActor[None], name="costs.export"):
+    @handler(resumable=True, keep=DAY)
+    async def run(self, number: int) -> int:
+        return number
+
+
+@job(name="costs.brief", keep=5)
+async def brief(number: int) -> int:
     return number
 
 
@@ -81,7 +88,7 @@ async def test_archived_runs_are_kept_and_removed_with_few_statements(
 
     async with new_node() as node:
         for first in range(0, RUNS, 50):
-            runs = await asyncio.gather(*(node.enqueue(export, first + number) for number in range(50)))
+            runs = await asyncio.gather(*(start(node.ref(Export, key).run, key) for key in range(first, first + 50)))
             await asyncio.gather(*(run.result() for run in runs))
 
     monkeypatch.setattr(poll, "POLL_INTERVAL", DAY)  # Otherwise the counts would depend on the machine's speed.
@@ -106,6 +113,22 @@ async def test_archived_runs_are_kept_and_removed_with_few_statements(
     print(f"statements for each run on {kind}: {hourly:.3f} in an hourly pass, {at_expiry:.3f} at its expiry")
     assert 0 < hourly <= 0.05
     assert 0 < at_expiry <= 0.5
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["sqlite", "postgresql", "redis"])
+async def test_expired_jobs_leave_nothing_in_their_ledger(
+    kind: str, request: pytest.FixtureRequest, tmp_path: Path
+) -> None:
+    where = address(kind, request, tmp_path)
+    await empty(where)
+    config = NodeConfig(task_slots=0)
+    async with Node(cluster=new_cluster(), discovery=[], store=where, hosts=[__name__], config=config) as node:
+        await asyncio.gather(*(node.enqueue(brief, number) for number in range(RUNS)))
+        store = with_removal(await node._parts.store.opened())
+        async with asyncio.timeout(60):
+            while [key for key, _ in await store.items(ledger_row(brief.name), None, 2)] != [HEAD]:  # noqa: ASYNC110
+                await asyncio.sleep(0.5)
 
 
 @pytest.mark.slow
