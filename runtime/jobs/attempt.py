@@ -226,7 +226,6 @@ class JobAttempt:
                 "a job gets no process here, and waits for another node", **self._log_fields(), error=text
             )
             return _FOR_ANOTHER_HOST._replace(error=text)
-        set_turn(Turn(self.cell, 1, envelope))
         return await self._call(envelope)
 
     def _blocked(self, reason: str) -> AttemptResult:
@@ -294,6 +293,7 @@ class JobAttempt:
         self.began = monotonic()
         self._times = [int(unix_time() * 1000)]
         self._failure = None
+        set_turn(Turn(self.cell, 1, envelope))
         try:
             try:
                 value = await host.invoke(self.cell, envelope)
@@ -326,6 +326,7 @@ class JobAttempt:
             del error  # Its traceback has this frame, so that would be a cycle.
         if result is not None:
             return result
+        set_turn(None)  # Otherwise the connection to the new process would keep this attempt alive.
         await self._reserve(needs_new_process=True)
         return await self._call(envelope)
 

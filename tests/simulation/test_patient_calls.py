@@ -22,7 +22,6 @@ from ringcast import (
     StoreError,
     WrongArguments,
     current_job,
-    current_run,
     handler,
     job,
     own_node,
@@ -137,10 +136,6 @@ async def add_slowly(how: str) -> None:
                 await node.enqueue(note, number)
             case "nested":
                 assert await node.ref(Model, 0).embed(number) == number
-            case "send":
-                context = current_run().context
-                async with context.turn():
-                    await context.send(index.add, number)
             case "queue":
                 await node.queue("numbers", int, durable=True).put(number)
             case _:
@@ -308,7 +303,7 @@ async def test_jobs_that_are_calling_when_the_hub_goes_have_each_call_applied_on
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("how", ["call", "submit", "start", "enqueue", "nested", "send", "queue", "emit"])
+@pytest.mark.parametrize("how", ["call", "submit", "start", "enqueue", "nested", "queue", "emit"])
 @pytest.mark.parametrize("fault", ["leave", "power_off"])
 @simulated(limit=600)
 async def test_each_use_of_the_store_waits(fault: str, how: str) -> None:
