@@ -14,7 +14,7 @@ import re
 import sys
 import threading
 from collections.abc import Generator, Mapping
-from typing import Any, cast
+from typing import Any
 
 from ringcast.interpreter.call_events import watching_calls
 
@@ -66,8 +66,8 @@ class Edits:
         name = getattr(method, "__name__", "")
         if name in ("replace", "sub", "subn") and caller not in _QUOTING:
             match method.__self__:
-                case re.Pattern():
-                    self.patterns.append(cast("re.Pattern[Any]", method.__self__))
+                case re.Pattern() as pattern:  # pyright: ignore[reportUnknownVariableType]
+                    self.patterns.append(pattern)  # pyright: ignore[reportUnknownArgumentType]
                 case str(text):
                     self.replaced_in.append(text)
                 case bytes(text):
