@@ -124,6 +124,7 @@ class JobAttempt:
         self.is_stopped = False
         self._times: list[int] = []
         self._emitted_bytes = 0
+        self._items_of_threads: list[object] = []
         self._reservation: Reservation | None = None
         self._span = ""
         """The trace field that continues its span, if it is traced."""
@@ -362,7 +363,10 @@ class JobAttempt:
     def _call_on_loop(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[Any]:
         async def call() -> Any:
             with AttemptScope(self._facts(), self._emit_from_any_thread, self._take_item) as self._follow_ups:
-                return await self._job.__wrapped__(*args, **kwargs)
+                try:
+                    return await self._job.__wrapped__(*args, **kwargs)
+                finally:
+                    self._emit_items_of_threads()
 
         return self._runner.pacing.timed(call())
 
@@ -393,9 +397,16 @@ class JobAttempt:
 
     def _emit_from_any_thread(self, item: object) -> None:
         if running_loop() is self._host.loop:
+            self._emit_items_of_threads()
             self.emit(item)
         else:
-            self._host.loop.call_soon_threadsafe(self.emit, item)
+            self._items_of_threads.append(item)
+            self._host.loop.call_soon_threadsafe(self._emit_items_of_threads)
+
+    def _emit_items_of_threads(self) -> None:
+        """A quick thread's result can reach the job before the loop has run the callback for its item."""
+        while self._items_of_threads:
+            self.emit(self._items_of_threads.pop(0))
 
     def _take_item(self, item: object) -> None:
         """Take an emitted item or the details of a failure, which a worker process sends over the same channel."""
