@@ -62,7 +62,7 @@ RETRYING = "!t"
 """Precedes the second index entry of a job that waits for another attempt."""
 
 DAMAGE = (CodecError, LookupError, TypeError, ValueError)
-"""What decoding a damaged row may raise."""
+"""The exceptions that decoding a damaged row may raise."""
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 

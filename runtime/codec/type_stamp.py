@@ -148,7 +148,7 @@ class TypeStamp:
 
     @functools.cached_property
     def digest(self) -> int:
-        """What a value has in place of a stamp. Its writer must call `FieldHistory.note_stamp`."""
+        """The number for a value without room for the stamp. Its writer must call `FieldHistory.note_stamp`."""
         return _digest_of(self.packed)
 
     def of_digest(self, digest: int, history: FieldHistory | None) -> bytes:

@@ -64,7 +64,7 @@ class LoadLimit:
     def room(self) -> int:
         """How much more work may be admitted."""
         free = LOAD_MAX - self.load - (WORKFLOW_WEIGHT - 1) * self.workflows
-        # What is admitted next is probably like the present load.
+        # While workflows are running, the next work is probably workflows too, so fewer pieces fit.
         return max(math.ceil(free / WORKFLOW_WEIGHT) if self.workflows else free, self._extra)
 
     def admit(self) -> None:

@@ -1,4 +1,4 @@
-"""What the row of a job function's ledger shows without its items. `runtime.jobs.ledger` has the rest of its format."""
+"""The name and the payload of the row of a job function's ledger. `runtime.jobs.ledger` describes its items."""
 
 from .row_names import actor_of_row
 

@@ -27,7 +27,7 @@ class OwnerOfRow(NamedTuple):
 
 
 class ProjectClaims(NamedTuple):
-    """Who has which `OwnerOfRow` name in the default store that projects share, as one project sees it.
+    """The `OwnerOfRow` names that projects have claimed in their shared default store, as one project sees them.
 
     Attributes:
         own: The names that this project has claimed.

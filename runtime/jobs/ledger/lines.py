@@ -111,7 +111,8 @@ class JobLines:
         self._add_block([job])
 
     def _add_block(self, jobs: Sequence[JobRecord]) -> None:
-        first, last = jobs[0], jobs[-1]
+        first = jobs[0]
+        last = jobs[-1]
         for job in jobs:
             job.block = first.stamp, last.stamp
             self._items.save(job)
