@@ -25,6 +25,7 @@ from ringcast import (
     task,
 )
 from ringcast.runtime.tasks import api
+from ringcast.runtime.tasks.peers.channels import Channels
 from ringcast.testing import Cluster, cluster, simulated
 from tests.simulation.task_stories import pool_of
 from tests.unit.runtime.tasks import work
@@ -209,3 +210,54 @@ def test_wrong_options_are_named(name: str) -> None:
     options: dict[str, Any] = {name: -1}
     with pytest.raises(ConfigError, match=name):
         task(**options)
+
+
+@virtual
+async def test_tasks_in_a_row_take_one_message_each_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    kinds: list[str] = []
+    send = Channels.send
+
+    def record(channels: Channels, node: str, kind: str, *fields: Any) -> None:
+        kinds.append(kind)
+        send(channels, node, kind, *fields)
+
+    async def in_a_row(node: Node) -> list[int]:
+        far = node.tasks(on=Labels(far="1"))
+        for _ in range(3):
+            await far.submit(abs, 0)
+        monkeypatch.setattr(Channels, "send", record)
+        return [await far.submit(abs, -number) for number in range(10)]
+
+    async with cluster(3, config=ONE_SLOT) as c:
+        for number in (1, 2):
+            await c.leave(number)
+            await c.start(number, labels={"far": "1"})
+        assert await on_first(c, in_a_row) == list(range(10))
+        assert kinds == ["follow_up", "report"] * 10
+
+
+@virtual
+@pytest.mark.parametrize("retries", [0, 1])
+@pytest.mark.parametrize("fate", ["is busy", "leaves", "is killed"])
+async def test_the_next_task_does_not_depend_on_the_node_of_the_last(fate: str, retries: int) -> None:
+    async with cluster(3, config=ONE_SLOT) as c:
+        for number in (1, 2):
+            await c.leave(number)
+            await c.start(number, labels={"far": "1"})
+        await on_first(c, lambda node: node.tasks(on=Labels(far="1")).submit(abs, 0))
+        last = next(number for number in (1, 2) if c.node(number).stats()["tasks_run"])
+
+        async def occupy(node: Node) -> None:
+            await node.tasks(on=Local()).submit(work.nap, None, 5)
+
+        faults = {
+            "is busy": lambda: c.node(last).run(occupy),
+            "leaves": lambda: c.leave(last),
+            "is killed": lambda: c.kill(last),
+        }
+        fault = asyncio.ensure_future(faults[fate]())
+        await asyncio.sleep(0.01)
+        began = c.sim.now
+        assert await on_first(c, lambda node: node.tasks(on=Labels(far="1"), retries=retries).submit(abs, -7)) == 7
+        assert c.sim.now - began < (2 if fate == "is killed" and retries else 0.1)
+        await fault
