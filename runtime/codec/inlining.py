@@ -41,7 +41,7 @@ def with_buffers_inlined(head: bytes, buffers: Sequence[bytes]) -> bytes:
         return cast("bytes", _msgpack.packb(unpacker.unpack()))
 
     def inline(depth: int, code: int, payload: bytes) -> object:
-        if code in (Code.APART, Code.BYTES_APART):
+        if code in (Code.APART, Code.BARE_APART):
             return bytes(unused.pop(_msgpack.unpackb(payload)))
         return _msgpack.ExtType(code, repack(depth + 1, payload) if unused else payload)
 

@@ -35,7 +35,7 @@ PLAIN = frozenset({int, str, float, bool, type(None)})
 """Types that neither are nor contain a large buffer."""
 
 NESTING = frozenset({dict, tuple, list})
-"""Types that are packed with `Codec.pack_nested`, so that the arrays in them arrive writable."""
+"""Types that are packed with `Codec.pack_nested`, which is quickest if they hold no large buffer."""
 
 
 # ---- packed messages -------------------------------------------------------------------------------

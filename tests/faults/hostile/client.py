@@ -166,7 +166,7 @@ nodes: list[Node] = []
 
 _numbers = itertools.count(1)
 _OPEN = f"{MODULE}:Open"
-_BYTES_APART = cast(Any, msgpack).ExtType(int(Code.BYTES_APART), b"\x00")
+_BYTES_APART = cast(Any, msgpack).ExtType(int(Code.APART), b"\x00")
 
 
 def batch(*frames: list[Any]) -> bytes:

@@ -62,10 +62,15 @@ def test_large_buffers_travel_apart_and_are_copied_only_if_they_can_change(codec
     assert [part.obj for part in apart[:2]] == [data, data]
     # By address, because a view's owner is not always the object that it was made of.
     assert {address(part) for part in apart[2:]}.isdisjoint({address(raw), address(array)})
-    fixed = np.zeros(OUT_OF_BAND)
-    fixed.flags.writeable = False
-    assert {address(part) for part in codec.pack_parts([fixed, memoryview(data)])[1]} == {address(fixed), address(data)}
-    received: list[Any] = [data, data, bytearray(apart[2]), bytearray(apart[3]), bytes(apart[4])]
+    fixed = np.frombuffer(data, "u1")
+    assert [address(part) for part in codec.pack_parts([fixed, memoryview(data)])[1]] == [address(data)] * 2
+    frozen = np.zeros(OUT_OF_BAND)
+    earlier_view = frozen[:]
+    frozen.flags.writeable = False
+    [copy] = codec.pack_parts([frozen])[1]
+    earlier_view[0] = 1
+    assert not any(copy)
+    received: list[Any] = [data, data, bytearray(apart[2]), bytearray(apart[3]), bytearray(apart[4])]
     back = codec.unpack_parts(head, received)
     assert back[1] is data
     assert back[2]["k"][0] is data
@@ -75,7 +80,7 @@ def test_large_buffers_travel_apart_and_are_copied_only_if_they_can_change(codec
     assert back[3][1] is received[2]
     assert back[4].file == view
     assert address(back[4].file) == address(received[4])
-    assert back[4].file.readonly
+    assert not back[4].file.readonly
     assert back[5] == b"small"
 
 
@@ -85,13 +90,13 @@ def test_buffers_that_are_other_than_they_were_are_converted(codec: Codec) -> No
     head, apart = codec.pack_parts([data, raw, array, frozen])
     everything = bytearray().join(apart)
     parts = [memoryview(everything)[i * OUT_OF_BAND : (i + 1) * OUT_OF_BAND] for i in range(4)]
-    back = codec.unpack_parts(head, parts)
+    back = codec.unpack_parts(head, [data, *parts[1:]])
     assert same(back[:2], [data, raw])
     assert back[2].flags.writeable
     assert back[3].readonly
     back = codec.unpack_parts(head, [bytes(part) for part in apart])
     assert same(back[:2], [data, raw])
-    assert not back[2].flags.writeable
+    assert back[2].flags.writeable
 
 
 def test_small_frames_have_no_parts(codec: Codec) -> None:

@@ -27,7 +27,7 @@ def test_a_buffer_must_exist_and_is_used_once(numbers: list[object]) -> None:
 
 
 def test_nesting_is_limited() -> None:
-    value = extension(Code.BYTES_APART, 0)
+    value = extension(Code.APART, 0)
     for _ in range(MAX_DEPTH + 1):
         value = extension(Code.TUPLE, [value])
     with pytest.raises(CodecError, match="deep"):

@@ -14,7 +14,7 @@ import pytest
 
 from ringcast import Actor, CodecError, submit, tell
 from ringcast.runtime.codec import codec
-from ringcast.runtime.codec.buffers import COPY_SLICE, OUT_OF_BAND, snapshot
+from ringcast.runtime.codec.buffers import COPY_SLICE, OUT_OF_BAND, writable_copy
 from tests.unit.runtime.places import LOCAL, REMOTE, a_place
 
 SIZE = 2 * COPY_SLICE + 1
@@ -113,7 +113,7 @@ def test_another_thread_runs_during_a_copy(has_numpy: bool, monkeypatch: pytest.
     thread = threading.Thread(target=mark)
     thread.start()
     try:
-        copy = snapshot(array.data)
+        copy = writable_copy(array.data)
     finally:
         is_over.set()
         thread.join()
