@@ -12,8 +12,8 @@ from ringcast.errors import CodecError, ConfigError
 class Isolated[T](ABC):
     """An object in a process that is linked to an actor; see `Context.isolate`.
 
-    Calls run one at a time, in order, in the main thread of the process. Arguments and results are copied. The handle
-    cannot be sent or stored.
+    Calls run one at a time, in order, in the main thread of the process. Arguments and results are copied, and a
+    `Kept` among the arguments arrives as its value. The handle cannot be sent or stored.
     """
 
     @abstractmethod

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import shutil
+import stat
 import sys
 
 if sys.platform == "win32":
@@ -11,10 +14,26 @@ else:
     import fcntl
     import resource
 
-__all__ = ["MEMORY_FOLDER", "allocate", "allow_descriptors", "hold_folder", "take_abandoned"]
+__all__ = [
+    "MEMORY_FOLDER",
+    "allocate",
+    "allow_descriptors",
+    "hold_folder",
+    "is_in_memory",
+    "is_mostly_free",
+    "is_own_folder",
+    "is_sealed",
+    "open_private",
+    "seal",
+    "take_abandoned",
+    "unseal",
+]
 
 MEMORY_FOLDER: str | None = None if sys.platform == "win32" else "/dev/shm"
 """The folder whose files are in memory, which macOS lacks. On Windows the temporary folder takes its place."""
+
+_PRIVATE = 0o600
+_SEALED = 0o400
 
 if sys.platform == "win32":
     _SHARE_ALL = 0x7
@@ -53,6 +72,53 @@ else:
     def take_abandoned(path: str) -> int:
         """Hold a folder of this user that nobody holds, or raise `OSError`."""
         return hold_folder(path)
+
+
+def is_own_folder(path: str) -> bool:
+    """Return whether this is a folder, and not a link, that only this user may enter. It is False on Windows."""
+    if sys.platform == "win32":
+        return False
+    try:
+        status = os.lstat(path)
+    except OSError:
+        return False
+    return stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid() and not status.st_mode & 0o077
+
+
+def is_in_memory(folder: str) -> bool:
+    """Return whether a folder lies in `MEMORY_FOLDER`."""
+    return os.path.dirname(folder) == MEMORY_FOLDER
+
+
+def is_mostly_free(folder: str) -> bool:
+    """Return whether less than half of a folder's file system is in use."""
+    usage = shutil.disk_usage(folder)
+    return usage.used < usage.free
+
+
+def open_private(path: str, flags: int) -> int:
+    """Open a file. A new one is readable only by this user. This is an ``opener`` for `open`."""
+    return os.open(path, flags, _PRIVATE)
+
+
+def seal(path: str) -> None:
+    """Make a file read-only, if the file system can. On Windows that would prevent its removal, so it is not done."""
+    if sys.platform != "win32":
+        with contextlib.suppress(OSError):
+            os.chmod(path, _SEALED)
+
+
+def unseal(path: str) -> None:
+    """Undo `seal`, or raise `OSError`."""
+    os.chmod(path, _PRIVATE)
+
+
+def is_sealed(path: str) -> bool:
+    """Return whether a file exists, and `seal` has made it read-only."""
+    try:
+        return os.lstat(path).st_mode == stat.S_IFREG | _SEALED
+    except OSError:
+        return False
 
 
 def allocate(descriptor: int, size: int) -> None:

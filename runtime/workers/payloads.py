@@ -40,6 +40,13 @@ def handles_in(payload: Payload) -> list[str]:
     return [part for part in payload if type(part) is str]
 
 
+def file_in(payload: Payload) -> str | None:
+    """Return the handle of a payload's own file, if it has one."""
+    if payload.__class__ is list and type(payload[0]) is str:
+        return payload[0]
+    return None
+
+
 class Proxy(NamedTuple):
     """Among the holds of a task, a manager's proxy in its arguments. It works only on the submitter's node."""
 

@@ -18,6 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from ringcast._timing.cancellation import shielded
+from ringcast.interpreter.event_loop import running_loop
 from ringcast.system.processes import WorkerEntry, WorkerStarter, new_starter
 from ringcast.system.shared_files import MEMORY_FOLDER
 
@@ -70,7 +71,7 @@ class WorkerPool:
         self._folders: list[str] = []
         self._folder_locks: list[int] = []
         # The first file needs the folders, and a starter, which removes them if the node is killed.
-        self.files = Files(self._folders, lambda: self._starter_for(_hash_seed(self.generation)))
+        self.files = Files(self._folders, lambda: self._starter_for(_hash_seed(self.generation)), running_loop())
         self._lock = threading.Lock()
         self._starters: dict[int, WorkerStarter] = {}
         self._private_starters: dict[ProcessWorker, WorkerStarter] = {}

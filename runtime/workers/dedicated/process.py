@@ -24,7 +24,7 @@ from ..output import log_levels, show
 from ..packing.carried_values import CarriedValuePacker
 from ..packing.functions import is_script
 from ..packing.packer import Packer
-from ..payloads import Payload, handles_in
+from ..payloads import Payload
 from ..pool import EXIT_SECONDS, WorkerPool
 from .requests import (
     PROGRESS,
@@ -36,7 +36,6 @@ from .requests import (
     PackedCall,
     Reply,
     RequestHandler,
-    load,
 )
 
 if TYPE_CHECKING:
@@ -139,17 +138,34 @@ class DedicatedProcess:
 
     # ---- requests --------------------------------------------------------------------------------
 
-    def pack(self, function: object, args: tuple[object, ...], kwargs: dict[str, Any] | None = None) -> PackedCall:
-        """Copy a call, or raise `CodecError`. It may have files, so it must be passed to `send` or `discard`."""
+    def pack(
+        self,
+        function: object,
+        args: tuple[object, ...],
+        kwargs: dict[str, Any] | None = None,
+        *,
+        loads_kept: bool = False,
+    ) -> PackedCall:
+        """Copy a call, or raise `CodecError`. It may have files, so it must be passed to `send` or `discard`.
+
+        With `loads_kept`, the process gets the value of each `Kept`, and `fetch_kept` must precede `send`.
+        """
         number = self._number_of(function)
         payloads: list[Payload] = []
         try:
             for value in (None if number in self._delivered else function, args, kwargs or None):
-                payloads.append(None if value is None else self._packer.dump(value).payload)
+                payloads.append(None if value is None else self._packer.dump(value, is_argument=loads_kept).payload)
         except BaseException:
             self.discard(*payloads)
             raise
         return number, payloads[0], payloads[1], payloads[2]
+
+    async def fetch_kept(self, call: PackedCall) -> None:
+        """Bring the kept values of a call to this node, or raise `Unreachable`."""
+        for payload in call:
+            if type(payload) is list:
+                for handle in payload[1:]:
+                    await self._host.task_service.fetch_file(handle)
 
     def pack_error(self, error: BaseException) -> Payload:
         """Copy an exception. This always succeeds, and needs no file."""
@@ -167,8 +183,7 @@ class DedicatedProcess:
         """Remove the files of payloads."""
         for payload in payloads:
             if type(payload) is list:
-                for handle in handles_in(payload):
-                    self._packer.files.remove(handle)
+                self._packer.discard(payload)
 
     def send(self, kind: str, call: PackedCall | None, *fields: object) -> None:
         """Send a request."""
@@ -195,17 +210,16 @@ class DedicatedProcess:
         kind, payload = reply
         if kind == RAISED:
             raise self._packer.load_error(payload)
-        try:
-            return load(self._packer, payload)
-        finally:
-            self.discard(payload)
+        return self._packer.take(payload)
 
     async def run_or_kill(
         self, kind: str, call: PackedCall, *fields: object, on_item: Callable[[Any], object] | None = None
     ) -> Any:
         """Run a request, and return its result. A cancellation kills the process, and is raised when that is gone."""
-        self.send(kind, call, *fields)
+        self._call = call  # so that its files are removed with the process
         try:
+            await self.fetch_kept(call)
+            self.send(kind, call, *fields)
             while (reply := await self.receive())[0] == PROGRESS:
                 item = self.unpack(reply)
                 if on_item is not None and inspect.isawaitable(handled := on_item(item)):

@@ -20,7 +20,7 @@ from ringcast.system.standard_streams import StandardStreams
 from ..execution import completed
 from ..packing.packer import Packer
 from ..packing.variables import import_variables, setting_values
-from ..payloads import Payload, handles_in
+from ..payloads import Payload
 from ..worker_main import WorkerMain
 from .job_memory import explained, pause_watching, set_process_used, watch_memory
 
@@ -58,13 +58,6 @@ def _do_nothing() -> Generator[None]:
 
 _GENERATOR_MANAGER = type(_do_nothing())
 """The class of the managers that `contextlib.contextmanager` makes, which has no public name."""
-
-
-def load(packer: Packer, payload: Payload) -> Any:
-    """Return the value of a payload. Unlike in a task's arguments, large arrays are writable."""
-    if handles := handles_in(payload):
-        payload = [packer.files.private_view(handles[0])]
-    return packer.load(payload)
 
 
 def reason_of(error: CodecError) -> str:
@@ -149,11 +142,11 @@ class RequestHandler:
         if packed_function is None:
             function = self._functions[number]
         else:
-            function = load(packer, packed_function)
+            function = packer.load(packed_function)
             if number != UNNUMBERED:
                 self._functions[number] = function
-        args = load(packer, packed_args)
-        kwargs: dict[str, object] = load(packer, packed_kwargs) or {}
+        args = packer.load(packed_args)
+        kwargs: dict[str, object] = packer.load(packed_kwargs) or {}
         if not carried:
             return completed(function(*first, *args, **kwargs))
         with self._setting(carried):  # only now, because loading a script's code makes the stand-ins of its variables

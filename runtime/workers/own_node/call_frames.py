@@ -81,21 +81,6 @@ def pack_operation(packer: Packer, operation: Operation) -> Payload:
         raise CodecError(what) from error
 
 
-def take_value(packer: Packer, payload: Payload) -> Any:
-    """Return the value of a payload, with writable arrays, and remove its file."""
-    handles = handles_in(payload)
-    try:
-        return packer.load([packer.files.private_view(handles[0])] if handles else payload)
-    finally:
-        discard_file(packer, payload)
-
-
-def discard_file(packer: Packer, payload: Payload) -> None:
-    """Remove the file of a payload, if it has one."""
-    for handle in handles_in(payload):
-        packer.files.remove(handle)
-
-
 def has_file(reply: CallReply) -> bool:
     """Return whether a reply has a file, which the node counts until the worker sends `FORGET`."""
     return bool(handles_in(reply[2]))
@@ -106,4 +91,4 @@ def outcome_of(packer: Packer, reply: CallReply) -> Any:
     _, has_failed, payload = reply
     if has_failed:
         raise packer.load_error(payload)
-    return take_value(packer, payload)
+    return packer.load(payload)

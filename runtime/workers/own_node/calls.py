@@ -28,10 +28,8 @@ from .call_frames import (
     BrokenFrame,
     CallReply,
     CallRequest,
-    discard_file,
     frame_of,
     take_message,
-    take_value,
 )
 from .node_line import cancelled_by_node
 from .operations import Operations
@@ -197,7 +195,7 @@ class WorkerCalls:
             self.prepare()
         if self._operations is None:
             self._operations = Operations(self._host)
-        operation = take_value(self._packer, payload)
+        operation = self._packer.take(payload)
         if self.context is None:  # This is a background thread, for which a drain does not wait.
             return await self._operations.run(operation)
         self._host.calls_of_busy_workers += 1
@@ -213,7 +211,7 @@ class WorkerCalls:
             self._reply_with_error(number, call.payload, call.on_reply, error)
 
     def _reply_with_error(self, number: int, payload: Payload, on_reply: OnReply, error: BaseException) -> None:
-        discard_file(self._packer, payload)  # It may not have been loaded.
+        self._packer.discard(payload)  # It may not have been loaded.
         on_reply((number, True, self._packer.dump_error(error)))
 
 

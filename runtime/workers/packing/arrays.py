@@ -1,4 +1,4 @@
-"""How NumPy arrays travel: results are writable, and under joblib's rule, `ArraySharing`, large ones are shared."""
+"""How NumPy arrays travel: they arrive writable, except that joblib's rule, `ArraySharing`, shares large ones."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import sys
 import weakref
 from collections.abc import Callable
 from functools import partial
+from pickle import PickleBuffer
 from typing import Any
 
 from ..kept import Kept
@@ -44,7 +45,7 @@ class ArraySharing:
         if array.nbytes < self._shared_bytes:
             stored = self._stored_if_repeated(array)
             if stored is not None:
-                return _copy, (stored,)
+                return _copy, (stored,)  # In a worker of 0.12, it would otherwise be read-only. Until 0.14.
             return array.__reduce_ex__(4)  # this protocol copies the data into the pickle
         if self._put is None:
             return None
@@ -52,9 +53,10 @@ class ArraySharing:
             return self._reduce_masked(array)
 
         shared = self._store_once(array, self._put)
-        if _is_view(array):
-            return sys.modules["numpy"].ndarray.view, (shared, type(array))
-        return _same, (shared,)
+        base = sys.modules["numpy"].ndarray
+        reduced = (base.view, (shared, type(array))) if _is_view(array) else (_same, (shared,))
+        # The calls of a batch get the same object, so under joblib's rule none may change it.
+        return (_read_only, reduced) if _has_raw_data(array) else reduced
 
     def _reduce_masked(self, array: Any) -> Any:
         """Split a masked array into its data and its mask, which are then shared like other arrays."""
@@ -107,20 +109,36 @@ def _is_view(array: Any) -> bool:
     return cls is not base and all(getattr(cls, name) is getattr(base, name) for name in hooks)
 
 
+def _has_raw_data(array: Any) -> bool:
+    """Return whether the data of an array's `_shareable` form is stored beside the pickle."""
+    is_plain = array.__class__ is sys.modules["numpy"].ndarray or _is_view(array)
+    return is_plain and not array.dtype.hasobject and array.dtype.kind not in "mM"
+
+
 def _shareable(array: Any) -> Any:
     """Return an array in a form whose data is stored beside the pickle, where workers share it."""
     base = sys.modules["numpy"].ndarray
-    plain = base.view(array, base) if _is_view(array) else array
-    if type(plain) is base and not plain.flags.forc:
-        return plain.copy()  # NumPy keeps only contiguous data out of the pickle
-    return plain
+    return base.view(array, base) if _is_view(array) else array
 
 
-def reduce_writable(value: Any) -> Any:
-    """Return the reduction of a read-only array to a writable one, and None for any other value."""
-    if type(value) is getattr(sys.modules.get("numpy"), "ndarray", None) and not value.flags.writeable:
-        return value.copy("K").__reduce_ex__(5)
-    return None
+def reduce_writable(value: Any, stand_in: Callable[[PickleBuffer], PickleBuffer] | None) -> Any:
+    """Return the reduction of an array that would arrive read-only, or be copied many times. Otherwise return None.
+
+    Args:
+        value: Any object that is being pickled.
+        stand_in: Returns a writable stand-in for a large buffer. It is None if all buffers stay inside the pickle.
+    """
+    if type(value) is not getattr(sys.modules.get("numpy"), "ndarray", None):
+        return None
+    is_large = value.nbytes >= FILE_BYTES
+    if value.flags.writeable and (value.flags.forc or not is_large):
+        return None
+    if stand_in is None or not is_large or not value.flags.forc:
+        return value.copy("K").__reduce_ex__(5)  # NumPy keeps only contiguous data out of the pickle
+    make, (data, *layout), *rest = value.__reduce_ex__(5)
+    if type(data) is PickleBuffer:  # It is not for objects and dates, which arrive writable in any case.
+        data = stand_in(data)
+    return make, (data, *layout), *rest
 
 
 # Pickles refer to the following functions by their names.

@@ -241,8 +241,8 @@ async def test_an_idle_worker_ends(node: Node, monkeypatch: pytest.MonkeyPatch) 
 
 async def test_large_arrays_are_mapped_and_their_files_removed(node: Node) -> None:
     def doubled(array: Any) -> Any:
-        assert not array.flags.writeable
-        return array * 2
+        array *= 2
+        return array
 
     far, array = node.tasks(on=FAR), np.arange(300_000)
     kept = await far.tasks(keep=True).submit(doubled, array)
