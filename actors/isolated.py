@@ -1,12 +1,28 @@
-"""`Isolated`: the handle to an object in a process of its own. `runtime.isolation` implements it."""
+"""Code in a process of its own: the handle `Isolated`, and the limits of the class keyword ``isolated``.
+
+`runtime.isolation` implements both.
+"""
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
-from typing import Concatenate, NoReturn, cast
+from typing import TYPE_CHECKING, Concatenate, NoReturn, cast
 
 from ringcast.errors import CodecError, ConfigError
+
+from .methods import method_of
+from .provided import needs_of
+
+if TYPE_CHECKING:
+    from .actor import Actor
+
+USE_ISOLATE = "remove isolated=True, and move the blocking code into an object of `await self.context.isolate(…)`"
+"""The advice for whatever an isolated actor cannot do."""
+
+
+class NeedsRingcast013:
+    """An attribute of each isolated class. The release before names it when it cannot load one. Until 0.14."""
 
 
 class Isolated[T](ABC):
@@ -63,3 +79,30 @@ def check_isolation(factory: object, call_timeout: object, env: object) -> None:
         # The value may be a secret, so the error leaves it out.
         if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
             raise ConfigError(f"isolate(env={{{name!r}: …}}): it takes a variable's name and its value, both as str")
+
+
+def check_isolated_class(cls: type[Actor]) -> None:
+    """Raise `TypeError` if a class with ``isolated=True`` has or inherits something that needs the node's process."""
+    if (what := _unfit_feature(cls)) is not None:
+        raise TypeError(f"class {cls.__qualname__} has isolated=True, so it cannot {what}: {USE_ISOLATE}")
+
+
+def _unfit_feature(cls: type[Actor]) -> str | None:
+    if cls.__is_durable__:
+        return "be a DurableActor, whose state its node saves"
+    if cls.__is_supervisor__:
+        return "be a Supervisor, whose children its node keeps"
+    if needs := needs_of(cls):
+        return f"use provided({needs[0]}), whose value stays in the node's process"
+
+    attributes = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+    for name, value in attributes.items():
+        method = None if name.startswith("_") else method_of(name, value)
+        if method is None:
+            continue
+        for option in ("reentrant", "background", "cancellable", "resumable"):
+            if getattr(method.options, option):
+                return f"have {name} with {option}=True, because its process runs one turn at a time, to its end"
+        if method.streams and method.options.read_only:
+            return f"have the read_only stream {name}, because its process runs one turn at a time"
+    return None

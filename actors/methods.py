@@ -19,7 +19,7 @@ from typing import Any
 from ringcast.interpreter.code_objects import closure_of, names_and_texts_in, written_name
 from ringcast.interpreter.frames import codes_passed_by
 
-from .messages import HandlerOptions
+from .messages import HandlerOptions, Message
 from .signatures import signature
 
 _HAVE_FUNC: tuple[type, ...] = (functools.partial, functools.partialmethod, functools.singledispatchmethod)
@@ -82,6 +82,24 @@ def refusal(name: str, value: object) -> str | None:
 def stand_in(value: Any, *, streams: bool) -> Callable[..., Any]:
     """Return a handler that calls whatever has replaced one on its class, such as a mock."""
     return _adapter(value, None, streams=streams, is_static=False)
+
+
+def current_function(cls: type, message: Message) -> Callable[..., Any] | None:
+    """Return a message's function, or whatever has replaced its handler on the class, such as a test's mock."""
+    if message.attribute is None:  # the message is the runtime's own, and no attribute of the class
+        return message.function
+    for base in cls.__mro__:
+        value = base.__dict__.get(message.name)
+        if value is message.attribute:
+            break  # the original declaration comes first, so nothing has replaced it
+        if value is None:
+            continue
+        method = method_of(message.name, value) if inspect.isfunction(value) else None
+        if method is None:
+            # The replacement is no ordinary handler, so it is wrapped to be called like one.
+            return stand_in(value, streams=message.streams)
+        return method.function
+    return message.function
 
 
 def is_binding_error(name: str, function: Callable[..., Any] | None, error: TypeError) -> bool:

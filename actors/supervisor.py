@@ -76,6 +76,8 @@ class Supervisor(Actor, ABC):
     restarted with its siblings, unlike in OTP. Like a `TEMPORARY` one, it runs again when the supervisor restarts.
     """
 
+    __is_supervisor__ = True
+
     def __init_subclass__(cls, **keywords: Unpack[ClassKeywords]) -> None:
         """Check that `children` is not asynchronous."""
         super().__init_subclass__(**keywords)

@@ -158,10 +158,13 @@ class Dedication(NamedTuple):
         make_handler: Is called in the worker with its packer and a function that sends a tuple to the node. It returns
             the function that takes each request, and returns the reply.
         job_kind: The first item of the requests that run a job.
+        has_loop: Whether the worker runs an event loop for life. That function is then called on the loop, for each
+            message as it arrives, and sends all replies itself.
     """
 
     make_handler: Callable[[Packer, Callable[[Any], None]], Callable[[Any], Any]]
     job_kind: str
+    has_loop: bool = False
 
 
 class DedicatedWorker(Protocol):
@@ -180,6 +183,9 @@ class DedicatedWorker(Protocol):
 
     async def receive(self) -> Any:
         """Wait for the worker's next tuple, or its `Death`. A cancellation loses nothing."""
+
+    def listen(self, on_message: Callable[[Any], None]) -> None:
+        """For a worker with a loop, pass on each message as it arrives. Call this before the first `send`."""
 
     def suspend(self, is_suspended: bool) -> None:
         """Suspend the process and its subprocesses, or let them continue."""

@@ -8,6 +8,8 @@ import os
 import pickle
 import re
 import sys
+from collections.abc import Callable
+from contextvars import Context
 from functools import partial
 from typing import Any, cast
 
@@ -23,18 +25,50 @@ from .worker_main import (
     LENGTH_BYTES,
     POSITIONS_BYTES,
     PRIVATE,
+    READ_BYTES,
     RUNNING,
     SHARED_BYTES,
     SPENT,
     Setup,
     framed,
+    take_messages,
 )
 from .worker_pipes import Pipes, WorkerOutput
 
 _BELOW_THE_TASK = re.compile(
-    r"\n(?:.*runtime[/\\]workers[/\\](?:worker_main|dedicated[/\\]requests)\.py|Extension modules:)"
+    r"\n(?:.*runtime[/\\](?:workers[/\\](?:worker_main|dedicated[/\\]requests)|isolation[/\\]inside[/\\]\w+)\.py"
+    r"|Extension modules:)"
 )
 """Where the task's own frames end in the traceback of a crash."""
+
+
+EOF_SECONDS = 1.0
+"""How long a worker may live on after its data socket has ended."""
+
+
+class _MessageReader(asyncio.BufferedProtocol):
+    """Passes on the messages of a data socket, without the task and the loop iteration that a stream would need."""
+
+    def __init__(self, on_message: Callable[[Any], None], on_end: Callable[[], None]) -> None:
+        self._callbacks: tuple[Callable[[Any], None], Callable[[], None]] | None = on_message, on_end
+        self._buffer = memoryview(bytearray(READ_BYTES))
+        self._received = bytearray()
+
+    def get_buffer(self, sizehint: int) -> memoryview:
+        return self._buffer
+
+    def buffer_updated(self, nbytes: int) -> None:
+        assert self._callbacks is not None
+        on_message, _ = self._callbacks
+        self._received += self._buffer[:nbytes]
+        for message in take_messages(self._received):
+            on_message(message)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        assert self._callbacks is not None
+        _, on_end = self._callbacks
+        self._callbacks = None  # They lead back to this object.
+        on_end()
 
 
 class ProcessWorker:
@@ -62,6 +96,7 @@ class ProcessWorker:
         self._modules: dict[str, Sent] = {}
         self._orders_started = 0
         self._is_interrupted = False
+        self._is_closed = False
         self._paths: list[str] = []
         """The working directory, followed by the import path, as they were last sent."""
         self.calls = WorkerCalls()
@@ -184,6 +219,7 @@ class ProcessWorker:
 
     def close(self) -> None:
         """Close the data socket. An idle worker then exits."""
+        self._is_closed = True
         if self._writer is None:
             self._child.data.close()
         elif not self._writer.is_closing():
@@ -237,6 +273,29 @@ class ProcessWorker:
         self._pipes.drain()
         return message
 
+    def listen(self, on_message: Callable[[Any], None]) -> None:
+        """See `DedicatedWorker.listen`."""
+        assert self._writer is not None
+
+        def deliver(message: object) -> None:
+            if not self._pipes.is_far_behind:  # Otherwise its pipes stay full, which slows down what it prints.
+                self._pipes.drain()
+            on_message(message)
+
+        def on_end() -> None:
+            if not self.ended.done():  # It is about to, unless its code has only closed the socket.
+                asyncio.get_running_loop().call_later(EOF_SECONDS, self._kill_unless_ended, context=Context())
+
+        # A reader runs in the context in which it was added. That must not be the turn that has started the worker.
+        transport = cast("asyncio.Transport", self._writer.transport)
+        transport.pause_reading()
+        transport.set_protocol(_MessageReader(deliver, on_end))
+        Context().run(transport.resume_reading)
+
+    def _kill_unless_ended(self) -> None:
+        if not self.ended.done() and not self._is_closed:
+            self.kill()
+
     async def _read_message(self) -> tuple[Any, int]:
         """Return the next message and its length."""
         if self._pipes.is_far_behind:
@@ -248,7 +307,7 @@ class ProcessWorker:
             self._length = None
             return pickle.loads(pickled), len(pickled)
         except EOFError, OSError:
-            await asyncio.wait([self.ended], timeout=1.0)
+            await asyncio.wait([self.ended], timeout=EOF_SECONDS)
             self.kill()  # in case a task has only closed the socket
             return Death(await shielded(self.ended)), 0
 

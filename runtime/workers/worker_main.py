@@ -25,6 +25,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, cast
 
 from ringcast._timing.clock import monotonic
+from ringcast.system.child import in_background
 from ringcast.system.processes import Parent, renew_sigterm_guard
 from ringcast.system.standard_streams import StandardStreams, flush_streams, keep_streams_open
 
@@ -67,6 +68,9 @@ SHARED_BYTES = 1 << 14
 LENGTH_BYTES = 8
 """The size of the length in front of each message."""
 
+READ_BYTES = 1 << 16
+"""The most that an event loop reads from a data socket at once."""
+
 PRIVATE = "private"
 """The worker has imported a module of an application from its own machine. A later submitter may have edited that."""
 SPENT = "spent"
@@ -93,6 +97,18 @@ def framed(message: object) -> bytes:
     """Return a message for the data socket. An `Order` or `Report` goes as a plain tuple, which pickles faster."""
     pickled = pickle.dumps(message, 5)
     return len(pickled).to_bytes(LENGTH_BYTES) + pickled
+
+
+def take_messages(received: bytearray) -> list[Any]:
+    """Remove the complete messages from the bytes that a data socket has delivered, and return them."""
+    messages: list[Any] = []
+    while len(received) >= LENGTH_BYTES:
+        end = LENGTH_BYTES + int.from_bytes(received[:LENGTH_BYTES])
+        if len(received) < end:
+            break
+        messages.append(pickle.loads(received[LENGTH_BYTES:end]))
+        del received[:end]
+    return messages
 
 
 def work(parent: Parent) -> None:
@@ -196,6 +212,8 @@ class WorkerMain:
     def _handle(self, message: Any) -> None:
         if type(message) is tuple:
             self._run(Order(*cast("Any", message)))
+        elif type(message) is Dedication and message.has_loop:
+            self._serve_on_loop(message)
         elif type(message) is Dedication:
             self._serve_requests(message)
         else:
@@ -216,6 +234,43 @@ class WorkerMain:
                 self._send(reply)
         finally:
             self._parent.kill_detached()
+
+    def _serve_on_loop(self, dedication: Dedication) -> None:
+        """Run an event loop that takes the node's messages, until the node closes the data socket, which raises."""
+        loop = asyncio.new_event_loop()
+        asyncio.set_event_loop(loop)
+        handle = dedication.make_handler(self._packer, self._send)
+        received = bytearray()
+
+        def read() -> bytes:
+            try:
+                return self._input.read1(READ_BYTES)
+            except OSError:
+                return b""
+
+        def take(data: bytes) -> None:
+            if not data:
+                loop.stop()
+            received.extend(data)
+            for message in take_messages(received):
+                handle(message)
+
+        def read_on_thread() -> None:
+            while data := read():
+                loop.call_soon_threadsafe(take, data)
+            loop.call_soon_threadsafe(loop.stop)
+
+        loop.call_soon(take, read())  # The first message may be in the buffer of `_input`, which no loop would notice.
+        try:
+            loop.add_reader(self._data, lambda: take(read()))
+        except NotImplementedError:  # on Windows
+            in_background(read_on_thread)
+        try:
+            loop.run_forever()
+        finally:
+            self._parent.kill_detached()
+        loop.close()
+        raise EOFError
 
     def _enter(self, program: Program, paths: list[str]) -> None:
         """Take the modules that are new, and the node's working directory and import path."""

@@ -6,15 +6,14 @@
 from __future__ import annotations
 
 import asyncio
-import inspect
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, CallTimeout
 
 from ....actors.messages import Message
-from ....actors.methods import method_of, stand_in
+from ....actors.methods import current_function
 from ..messages.call_errors import classify_error
 from ..messages.envelope import Envelope
 from ..tasks.runner import raising, resumed
@@ -22,6 +21,7 @@ from .streams import serve_stream
 
 if TYPE_CHECKING:
     from ..cell import Cell
+    from ..interfaces import StandInPort
 
 Invoke = Callable[["Cell", Envelope], Awaitable[Any]]
 """Returns the coroutine of a turn. None of the application's code runs before it is awaited."""
@@ -32,10 +32,14 @@ def call_handler(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
     message = envelope.message
     actor = cell.actor
 
-    # The function was found when the class was defined. A test may have patched the class since.
+    # The function was found when the class was defined. A test may have patched the class since. And the instance of an
+    # isolated actor is in its process, so this is a stand-in without any handlers.
     function: Any = message.function
     if getattr(type(actor), message.name, None) is not function:
-        function = _current_function(type(actor), message)
+        if cell.actor_class.is_isolated:
+            function = cast("StandInPort", actor).forwarder(envelope)
+        else:
+            function = current_function(type(actor), message)
 
     # Calling an `async def` only binds its arguments.
     try:
@@ -58,24 +62,6 @@ def call_handler(cell: Cell, envelope: Envelope) -> Awaitable[Any]:
     return running if message.options.timeout is None else _run_with_timeout(cell, running, message)
 
 
-def _current_function(cls: type, message: Message) -> Callable[..., Any] | None:
-    """Return a message's function, or whatever has replaced its handler on the class, such as a test's mock."""
-    if message.attribute is None:  # the message is the runtime's own, and no attribute of the class
-        return message.function
-    for base in cls.__mro__:
-        value = base.__dict__.get(message.name)
-        if value is message.attribute:
-            break  # the original declaration comes first, so nothing has replaced it
-        if value is None:
-            continue
-        method = method_of(message.name, value) if inspect.isfunction(value) else None
-        if method is None:
-            # The replacement is no ordinary handler, so it is wrapped to be called like one.
-            return stand_in(value, streams=message.streams)
-        return method.function
-    return message.function
-
-
 async def _run_with_timeout(cell: Cell, running: Any, message: Message) -> Any:
     """Run a handler under its ``@handler(timeout=…)``. Its first step runs by hand: most handlers need no timer.
 
@@ -94,8 +80,8 @@ async def _run_with_timeout(cell: Cell, running: Any, message: Message) -> Any:
         async with scope:
             return await resumed(running, yielded)
     except TimeoutError:
-        if not scope.expired():
-            raise  # it is the handler's own error
+        if not scope.expired() or (message.is_isolated and cell.life.fault is not None):
+            raise  # it is the handler's own error, or says that its process was killed
         advice = "raise @handler(timeout=…) or split the work"
         what = f"{cell.name}.{message.name} ran for its limit of {limit} s and was cancelled; {advice}"
         place = f"cancelled after running for {limit} s on node {cell.host.node_id}"

@@ -45,6 +45,8 @@ if TYPE_CHECKING:
 KILL_SECONDS = 30.0
 """How long a killed process is waited for. One that is stuck in the kernel would otherwise block its actor for ever."""
 
+_FOR_REQUESTS = Dedication(RequestHandler, RUN_JOB)
+
 
 class ProcessDied(Exception):
     """The process has ended instead of replying, and is gone. Its owner raises the error that explains why."""
@@ -80,6 +82,7 @@ class Launcher:
         starter: WorkerStarter | None = None,
         hold: DeviceHold | None = None,
         actor: str | None = None,
+        dedication: Dedication = _FOR_REQUESTS,
     ) -> DedicatedProcess:
         """Start a process for `what`, or raise `WorkerLost`. See `WorkerPool.dedicate` and `Scope` for the options."""
         node = self._host.node_id
@@ -89,7 +92,7 @@ class Launcher:
         scope = Scope(node, program, "", is_redirected, is_remote=False, deliver=partial(show, None), actor=actor)
         try:
             worker = await self.pool.dedicate(
-                Dedication(RequestHandler, RUN_JOB),
+                dedication,
                 scope,
                 env=env,
                 limits_threads=limits_threads,
@@ -120,7 +123,7 @@ class DedicatedProcess:
         self.is_ending = False
         self.is_killed = False
         self._host = host
-        self._packer = packer
+        self.packer = packer
         self.carried = CarriedValuePacker(variables_of(host.router.carry), packer.pack)
         self._numbers: dict[object, int] = {}
         """The functions that need to be sent only once."""
@@ -154,7 +157,7 @@ class DedicatedProcess:
         payloads: list[Payload] = []
         try:
             for value in (None if number in self._delivered else function, args, kwargs or None):
-                payloads.append(None if value is None else self._packer.dump(value, is_argument=loads_kept).payload)
+                payloads.append(None if value is None else self.packer.dump(value, is_argument=loads_kept).payload)
         except BaseException:
             self.discard(*payloads)
             raise
@@ -169,7 +172,7 @@ class DedicatedProcess:
 
     def pack_error(self, error: BaseException) -> Payload:
         """Copy an exception. This always succeeds, and needs no file."""
-        return self._packer.dump_error(error)
+        return self.packer.dump_error(error)
 
     def _number_of(self, function: object) -> int:
         given = function.given if type(function) is OwnMethod else function
@@ -183,7 +186,7 @@ class DedicatedProcess:
         """Remove the files of payloads."""
         for payload in payloads:
             if type(payload) is list:
-                self._packer.discard(payload)
+                self.packer.discard(payload)
 
     def send(self, kind: str, call: PackedCall | None, *fields: object) -> None:
         """Send a request."""
@@ -196,21 +199,21 @@ class DedicatedProcess:
         reply = await self.worker.receive()
         if type(reply) is Death:
             await shielded(self.gone)
-            self._forget_call()
+            self.forget_call()
             raise ProcessDied
         kind, payload = reply
         if kind == RETURNED and self._call is not None and self._call[0] != UNNUMBERED:
             self._delivered.add(self._call[0])
         if kind != PROGRESS:
-            self._forget_call()
+            self.forget_call()
         return kind, payload
 
     def unpack(self, reply: Reply) -> Any:
         """Return the value in a reply, or raise its exception."""
         kind, payload = reply
         if kind == RAISED:
-            raise self._packer.load_error(payload)
-        return self._packer.take(payload)
+            raise self.packer.load_error(payload)
+        return self.packer.take(payload)
 
     async def run_or_kill(
         self, kind: str, call: PackedCall, *fields: object, on_item: Callable[[Any], object] | None = None
@@ -230,7 +233,8 @@ class DedicatedProcess:
             raise
         return self.unpack(reply)
 
-    def _forget_call(self) -> None:
+    def forget_call(self) -> None:
+        """Release the files and the context of a request that has been answered."""
         self.worker.calls.context = None
         if self._call is not None:
             self.discard(*self._call)
@@ -309,7 +313,7 @@ class DedicatedProcess:
         for timer in self._timers:
             timer.cancel()
         self._timers.clear()  # A cancelled timer keeps its context, which may lead back to this process.
-        self._forget_call()
+        self.forget_call()
         self.worker.close()  # a process that has escaped may hold the other end open
         self.gone.set_result(None)
 

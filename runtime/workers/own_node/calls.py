@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from ...activation.host import Host
 
 CALLS_MAX = 1000
-"""How many calls one worker process may have open. Each of its threads has at most one."""
+"""How many calls one worker process may have open. Each of its threads has at most one. An actor has no limit."""
 
 UNREAD_BYTES_MAX = 64 << 20
 """With more bytes in the files of replies that a process has not loaded, its calls wait."""
@@ -64,11 +64,13 @@ class WorkerCalls:
         context: That of the calls of the worker's main thread, or None while the node waits for no work of the worker.
             Other threads get an empty one.
         prepare: Called before an operation is loaded. It may refuse that with an exception.
+        own_actor: What `OwnActor` stands for, if the worker runs an isolated actor.
     """
 
     def __init__(self) -> None:
         self.context: Context | None = None
         self.prepare: Callable[[], object] | None = None
+        self.own_actor: object = None
         self._operations: Operations | None = None
         self._open: dict[int, _OpenCall] = {}
         self._reply_files: dict[int, str] = {}
@@ -107,7 +109,7 @@ class WorkerCalls:
         elif kind == CLOSE_STREAM:
             if self._operations is not None:
                 self._operations.close_stream(number)
-        elif len(self._open) >= CALLS_MAX:
+        elif len(self._open) >= CALLS_MAX and self.own_actor is None:
             what = f"a process may have {CALLS_MAX:,} calls through own_node() open at once: use fewer threads"
             error = CallError(what, certainty=NOT_SENT, node=self._host.node_id)
             self._reply_with_error(number, payload, on_reply, error)
@@ -133,6 +135,8 @@ class WorkerCalls:
         self._is_closed = True
         self.prepare = None
         self._disconnect()
+        self.own_actor = None
+        self._operations = None
 
     def _disconnect(self) -> None:
         if self._connection is not None:
@@ -194,7 +198,7 @@ class WorkerCalls:
         if self.prepare is not None:
             self.prepare()
         if self._operations is None:
-            self._operations = Operations(self._host)
+            self._operations = Operations(self._host, self.own_actor)
         operation = self._packer.take(payload)
         if self.context is None:  # This is a background thread, for which a drain does not wait.
             return await self._operations.run(operation)

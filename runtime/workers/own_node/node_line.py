@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 from ringcast.errors import MAYBE_EXECUTED, NodeStopped
 
 if TYPE_CHECKING:
+    from ringcast.security.identity import Identity
+
     from ....actors.ref import ActorRef, CallOptions
     from ....actors.run_handle import RunHandle
 
@@ -35,7 +37,8 @@ WAKE_SECONDS = 0.2
 Operation = tuple[str, int, Any, str, tuple[Any, ...], dict[str, Any]]
 """A verb, a stream's number, the owner of a method, the method's name, its arguments and its keywords.
 
-The owner is `RefParts`, `RunParts`, a `SharedObject`, or None for the node. A plain tuple pickles faster than a class.
+The owner is `RefParts`, `RunParts`, a `SharedObject`, `OwnActor`, or None for the node. A plain tuple pickles faster
+than a class.
 """
 
 RefParts = tuple[str, Any, "str | None", "CallOptions | None"]
@@ -54,6 +57,24 @@ class SharedObject(NamedTuple):
 
     args: tuple[Any, ...]
     options: dict[str, Any]
+
+
+class OwnActor(NamedTuple):
+    """The context of the isolated actor that runs in the calling process, as the owner of a method."""
+
+
+class ForwardedTurn:
+    """A turn of an isolated actor, in its process. The tasks and threads that it starts inherit it."""
+
+    __slots__ = ("caller", "is_running")
+
+    def __init__(self, caller: Identity | None) -> None:
+        self.caller = caller
+        self.is_running = True
+
+
+forwarded_turn: ContextVar[ForwardedTurn | None] = ContextVar("ringcast_forwarded_turn", default=None)
+"""While that turn runs, the calls of its code belong to the node's turn."""
 
 
 class NodeLine(Protocol):
@@ -80,11 +101,16 @@ process_line: NodeLine | None = None
 
 def run_with_carried_values(line: NodeLine, operation: Operation) -> Any:
     """Run an operation under the values that the calling code has given to carried variables."""
-    if names := line.carried_names:
+    return line.run(with_carried_values(line.carried_names, operation))
+
+
+def with_carried_values(names: Collection[str], operation: Operation) -> Operation:
+    """Return an operation together with the values that the calling code has given to the variables of these names."""
+    if names:
         values = {variable.name: value for variable, value in copy_context().items() if variable.name in names}
         if values:
-            operation = (WITH_VALUES, NO_STREAM, operation, operation[3], (), values)
-    return line.run(operation)
+            return (WITH_VALUES, NO_STREAM, operation, operation[3], (), values)
+    return operation
 
 
 def call_with_carried_values[R](call: Callable[[], R], bindings: Mapping[ContextVar[Any], Any]) -> R:

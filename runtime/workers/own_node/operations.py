@@ -18,7 +18,7 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped
 
 from ....actors.actor import actor_type
 from ....actors.indexes import IndexAccess
-from ....actors.naming import find_class
+from ....actors.naming import find_class, provisional_classes
 from ....actors.patience import is_patient_function
 from ....actors.ref import ActorRef, display, unknown_stream
 from ....actors.run_handle import RunHandle, start
@@ -35,6 +35,7 @@ from .node_line import (
     TELL,
     WITH_VALUES,
     Operation,
+    OwnActor,
     RefParts,
     RunParts,
     SharedObject,
@@ -56,8 +57,9 @@ _MAY_WAIT_FOR_JOB = frozenset({"result", "follow", "run"})
 class Operations:
     """Runs the operations of one worker or thread, and keeps its open streams."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, own_actor: object = None) -> None:
         self._host = host
+        self._own_actor = own_actor
         self._streams: dict[int, BatchReader[Any]] = {}
 
     async def run(self, operation: Operation, work: Context | None = None) -> Any:
@@ -90,7 +92,8 @@ class Operations:
             return await self._next_items(stream, name)
         result = method(*args, **kwargs)
         if isinstance(result, AsyncIterator):
-            raise TypeError(f"{name} streams its reply: iterate over own_node().stream(ref.{name}, …)")
+            items = f"own_node().stream(ref.{name}, …)" if self._own_actor is None else "it"
+            raise TypeError(f"{name} streams its reply: iterate over {items}")
         return await result
 
     def close_stream(self, stream: int) -> None:
@@ -146,12 +149,13 @@ class Operations:
             return owner.handle._through(self._ref(owner.ref))
         if type(owner) is SharedObject:
             return self._host.shared.open(*owner.args, **owner.options)
+        if type(owner) is OwnActor:
+            return self._own_actor
         return _NodeMethods(self._host)
 
     def _ref(self, parts: RefParts) -> ActorRef:
         name, key, node, options = parts
-        _learn_class(self._host, name)
-        ref = self._host.classes.ref_by_name(name, key, node)
+        ref = self._host.classes.ref_by_name(_learn_class(self._host, name), key, node)
         ref._options = options
         return ref
 
@@ -175,7 +179,7 @@ class _NodeMethods(IndexAccess):
 
     async def lookup(self, cls: type[Any] | str, name: str | None, parent: object) -> ActorRef | None:
         if isinstance(cls, str):
-            _learn_class(self._host, cls)
+            cls = _learn_class(self._host, cls)
         turn = running_turn()
         return await self._host.supervision.lookup(cls, name, parent, by=None if turn is None else turn.cell)
 
@@ -195,10 +199,13 @@ class _NodeMethods(IndexAccess):
         return self._host.shared.open(what, *args, **options)
 
 
-def _learn_class(host: Host, name: str) -> None:
-    """Make a class that is sent by value, such as a notebook's, known to the node. It finds the others by itself."""
-    if "@" in name and (cls := find_class(name)) is not None:
-        host.classes.of(actor_type(cls))
+def _learn_class(host: Host, name: str) -> str:
+    """Make a class that is sent by value, such as a notebook's, known to the node, and return its name there.
+
+    The node finds the other classes by itself.
+    """
+    cls = (find_class(name) or provisional_classes.get(name)) if "@" in name else None
+    return name if cls is None else host.classes.of(actor_type(cls)).name
 
 
 def _open_stream(method: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncIterator[Any]:

@@ -41,7 +41,7 @@ from .call_frames import (
     pack_operation,
     take_message,
 )
-from .node_line import WAKE_SECONDS, Operation
+from .node_line import WAKE_SECONDS, Operation, forwarded_turn
 
 _WHOLE_BYTES = 1024
 """A blocking socket never splits so short a write. Linux queues it as one buffer, macOS waits for room if it is below
@@ -96,7 +96,9 @@ class WorkerLine:
             )
         if not self._has_writer.locked():
             in_background(self._write)
-        kind = FROM_MAIN_THREAD if threading.current_thread() is threading.main_thread() else FROM_OTHER_THREAD
+        turn = forwarded_turn.get()
+        is_awaited = threading.current_thread() is threading.main_thread() if turn is None else turn.is_running
+        kind = FROM_MAIN_THREAD if is_awaited else FROM_OTHER_THREAD
         number = next(self._numbers)
         waiter = _Waiter()
         frame = frame_of((kind, number, pack_operation(self._packer, operation)))

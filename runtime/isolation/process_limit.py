@@ -1,0 +1,86 @@
+"""`ProcessLimit`: enforces ``max_isolated``, the number of a node's processes for isolated actors and objects.
+
+At the limit, the keyed isolated actor that was used least recently is deactivated as idle. If all of those are busy,
+a start waits in line. It is refused only if no process can be expected to end.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import TYPE_CHECKING
+
+from ringcast.errors import ConfigError
+
+from ..activation.context.timers import CellTimer
+from ..activation.eviction.active_limit import is_unused
+
+if TYPE_CHECKING:
+    from ..activation.cell import Cell
+
+RECHECK_SECONDS = 0.01
+"""How often the first start in line looks for an actor that has become idle."""
+
+
+class ProcessLimit:
+    """The places for the processes of one node. A process has its place from before its start until it is gone."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._holders: list[Cell] = []
+        """The activation of each process."""
+        self._line = asyncio.Lock()
+        self._waiting = 0
+        self._was_freed = asyncio.Event()
+
+    async def take(self, cell: Cell, what: str) -> None:
+        """Wait for a place. Raise `ConfigError`, saying that the actor cannot do `what`, if none will be free."""
+        self._waiting += 1
+        try:
+            if len(self._holders) >= self._limit:
+                self._require_hope(cell, what)  # Those ahead in the line may be waiting for this one's caller.
+            async with self._line:
+                while len(self._holders) >= self._limit:
+                    self._require_hope(cell, what)
+                    self._retire_unused()
+                    self._was_freed.clear()
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(RECHECK_SECONDS):
+                            await self._was_freed.wait()
+                self._holders.append(cell)
+        finally:
+            self._waiting -= 1
+
+    def release(self, cell: Cell) -> None:
+        """Free the place of a process."""
+        self._holders.remove(cell)
+        self._was_freed.set()
+
+    def _retire_unused(self) -> None:
+        """Deactivate idle actors until as many are ending as there are starts in line."""
+        isolated = [holder for holder in self._holders if holder.actor_class.is_isolated]
+        lacking = self._waiting - sum(not holder.life.is_serving for holder in isolated)
+        unused = sorted(filter(is_unused, isolated), key=lambda holder: holder.last_used)
+        for holder in unused[: max(lacking, 0)]:
+            holder.retire("idle")
+
+    def _require_hope(self, cell: Cell, what: str) -> None:
+        if not any(_may_make_way(holder, cell) for holder in self._holders):
+            raise ConfigError(
+                f"{cell.name} cannot {what}: node {cell.host.node_id} has reached "
+                f"NodeConfig(max_isolated={self._limit}). Raise that limit, stop the actors and close the objects "
+                "that are no longer needed, or share a few of them through a pool"
+            )
+
+
+def _may_make_way(holder: Cell, waiter: Cell) -> bool:
+    """Return whether an activation is going to give up its process, or to become idle, while another waits."""
+    if holder is waiter or not holder.actor_class.is_isolated:
+        return False
+    if not holder.life.is_serving:
+        return True
+    if holder.spawn_state is not None or any(isinstance(one, CellTimer) and one.repeats for one in holder.timers or ()):
+        return False
+    # Its turn may be waiting for the very actor that needs its place.
+    chains = (envelope.chain for envelope in waiter.calls()[:2])
+    return not any(entry[:2] == (holder.actor_class.name, holder.key) for chain in chains for entry in chain)
