@@ -35,9 +35,11 @@ def jobs_in_ledger(snapshot: StoreSnapshot, function: str) -> Iterator[PendingJo
     for key, value in snapshot.items_under(row, RECORD):
         job = JobRecord.read(key.removeprefix(RECORD), value)
         if job.ended is None:
-            call = snapshot.item(row, CALL + job.id) if job.has_large_call else job.call
-            if call is not None:  # A server is read while it changes, so the job may have ended meanwhile.
-                yield PendingJob(function, job.id, call, job.status == FAILED)
+            pieces = [piece for _, piece in snapshot.items_under(row, f"{CALL}{job.id}/")] if job.call_pieces else []
+            if (
+                len(pieces) == job.call_pieces
+            ):  # A server is read while it changes, so the job may have ended meanwhile.
+                yield PendingJob(function, job.id, job.call or b"".join(pieces), job.status == FAILED)
     for target in LedgerHead.read(snapshot.item(row, HEAD)).outgoing:
         for _, value in snapshot.items_under(row, outgoing_prefix(target)) if target.startswith(FUNCTION) else ():
             new = NewJob(*decode(value))

@@ -43,7 +43,8 @@ from .current import FollowUp
 from .definition import defined_jobs
 from .failure_log import failure_fields, lines_of_job, log_failed_job, report_in_worker
 from .ledger.exchanges import AttemptResult, JobGrant
-from .ledger.keys import CALL, ledger_row
+from .ledger.items import LedgerItems
+from .ledger.keys import CALL
 from .ledger.records import BLOCKED, DONE, ENDED, FAILED, QUEUED, WAITING, encode
 from .one_attempt import AttemptFacts, AttemptScope, FailureDetails, attempt_in_worker, look_up_task, sentry_tags
 from .sending import encode_call
@@ -139,6 +140,14 @@ class JobAttempt:
         """What ``current_run().context`` is."""
         return Context(self.cell)
 
+    @property
+    def report_bytes(self) -> int:
+        """The size of the values that it has yet to report."""
+        size = sum(map(len, self.items)) if self.items else 0
+        if self.result is not None:
+            size += len(self.result.value or b"") + sum(len(new[1]) for _, new in self.result.follow_ups)
+        return size
+
     def stop(self) -> None:
         """Cancel it, once. It then ends without using a try."""
         if not self.is_stopped and self.result is None:
@@ -198,8 +207,8 @@ class JobAttempt:
         grant = self.grant
         call = grant.call
         if call is None:
-            key = CALL + grant.id
-            call = (await self._store.find_items(ledger_row(self.function.stored_name), [key])).get(key)
+            items = LedgerItems(self._store, self.function.stored_name)
+            call = await items.large_value(CALL, grant.id, grant.call_pieces)
             if call is None:
                 return _HANDED_BACK  # It has just been cancelled or erased.
         try:

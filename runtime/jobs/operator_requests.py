@@ -276,7 +276,7 @@ def _why_not_retried(job: FoundJob, step: str | None) -> str | None:
         return f"the run has no step {step!r:.100}; a job has only {STEP_NAME!r}"
     if step is None and record.status != FAILED:
         return f"the run is {job.status}, and has not failed; to repeat it, add --from {STEP_NAME}"
-    if record.call is None and not record.has_large_call:
+    if record.call is None and not record.call_pieces:
         return "the run's arguments are no longer kept; @job(keep=…) keeps them"
     return None
 

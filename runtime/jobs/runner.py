@@ -25,6 +25,7 @@ from ..flow.wakeup import Signal
 from ..transport import rpc
 from .attempt import JobAttempt
 from .ledger.exchanges import AttemptReport, ExchangeReply, JobExchange, JobGrant, JobOffer
+from .ledger.large_values import LARGE_BYTES, fits_into_write
 from .ledger.records import DONE
 from .pacing import StartPacing
 
@@ -49,10 +50,8 @@ GATHER_SECONDS = 0.001
 ITEMS_INTERVAL = 0.02
 """The fewest seconds between two requests that bring only emitted items."""
 
-REPORT_BYTES = 256 << 10
-"""A request takes no further large report beyond this, so that those delay no write for long."""
-
-SMALL_REPORT = 2048
+BACKLOG_BYTES = 64 << 20
+"""While reports of this size wait for their turn, the runner takes no further jobs, and observes no rest."""
 
 
 class JobRunner:
@@ -85,6 +84,9 @@ class JobRunner:
         self._long: dict[int, JobAttempt] = {}
         """The attempts that have run for `LONG_RUN`, if the ledger has yet to hear of that."""
         self._next_items = 0.0
+        self._rest_ends = 0.0
+        """Until when the ledger wants no large reports."""
+        self._has_backlog = False
         self._has_succeeded_last = False
         """A node on which jobs fail at once must not take further ones ahead."""
         self._is_asking = False
@@ -169,7 +171,7 @@ class JobRunner:
 
     def _room(self) -> int:
         """Return how many more jobs could start at once. For a plain function, get or give up places for that."""
-        if not self._may_take:
+        if not self._may_take or self._has_backlog:
             self._leave_places()
             return 0
         function = self.function
@@ -224,16 +226,29 @@ class JobRunner:
 
     async def _wait_for_reason(self) -> None:
         """Return when there is something to report or to get."""
-        while not (self._ended or self._must_ask or self._long):
+        while not (self._has_ready(self._ended) or self._must_ask or self._has_ready(self._long)):
             has_room = self._room() > 0
             if has_room and (self._offer.jobs or self._may_take_suspect):
                 return
-            if self._emitting and monotonic() >= self._next_items:
-                return
-            await self._woken.wait(self._next_items if self._emitting else math.inf)
+            if self._has_ready(self._emitting):
+                if monotonic() >= self._next_items:
+                    return
+                await self._woken.wait(self._next_items)
+            else:
+                await self._woken.wait(self._rest_ends if self._ended or self._emitting or self._long else math.inf)
         deadline = monotonic() + GATHER_SECONDS
         while 0 < len(self._ended) < len(self.attempts) and monotonic() < deadline:
             await self._woken.wait(deadline)
+
+    @property
+    def _is_resting(self) -> bool:
+        return monotonic() < self._rest_ends and not self._has_backlog
+
+    def _has_ready(self, attempts: dict[int, JobAttempt]) -> bool:
+        """Return whether one of some attempts may be reported now."""
+        if attempts and self._is_resting:
+            return any(attempt.report_bytes < LARGE_BYTES for attempt in attempts.values())
+        return bool(attempts)
 
     async def _exchange(self) -> None:
         host = self.host
@@ -248,11 +263,11 @@ class JobRunner:
             self._offer = JobOffer()
             return
 
+        reports = self._reports()
         room = self._room()
         takes_suspect = room > 0 and self._may_take_suspect
         if takes_suspect:
             service.suspect_holder = self
-        reports = self._reports()
         sender = host.node_id, me.incarnation, view.lineage, view.number, service.next_sequence()
         stopped = [token for token, attempt in self.attempts.items() if attempt.is_stopped]
         request = JobExchange(*sender, list(self.attempts), list(map(tuple, reports)), room, takes_suspect, stopped)
@@ -262,6 +277,7 @@ class JobRunner:
             reply = ExchangeReply(*await service.ask_once(self.function.actor_class, rpc.EXCHANGE_JOBS, list(request)))
             if self._offer is offer_before or any(reply.offer):  # Otherwise a later offer has overtaken the reply.
                 self._offer = JobOffer(*reply.offer)
+            self._rest_ends = monotonic() + reply.rest
             self._on_saved(reports, dict(cast("Sequence[tuple[int, bool]]", reply.failed)))
             self._start(reply)
         finally:
@@ -270,18 +286,18 @@ class JobRunner:
 
     def _reports(self) -> list[AttemptReport]:
         reports: list[AttemptReport] = []
-        size = 0
+        is_resting = self._is_resting
+        taken = 0
+        left = 0
         for token, attempt in (self._ended | self._emitting | self._long).items():
-            result = attempt.result
-            own_size = sum(map(len, attempt.items)) if attempt.items else 0
-            if result is not None:
-                own_size += len(result.value or b"") + sum(len(new[1]) for _, new in result.follow_ups)
-            if own_size <= SMALL_REPORT or size < REPORT_BYTES:
-                size += own_size
-                parts = None if result is None else tuple(result)
-                reports.append(
-                    AttemptReport(token, parts, list(attempt.items), attempt.saved_items, token in self._long)
-                )
+            size = attempt.report_bytes
+            if not fits_into_write(size, taken, is_resting=is_resting):
+                left += size
+                continue
+            taken += size
+            result = None if attempt.result is None else tuple(attempt.result)
+            reports.append(AttemptReport(token, result, list(attempt.items), attempt.saved_items, token in self._long))
+        self._has_backlog = left >= BACKLOG_BYTES
         return reports
 
     def _on_saved(self, reports: list[AttemptReport], failed: dict[int, bool]) -> None:

@@ -31,7 +31,8 @@ Fetch = Callable[[str, list[Any]], Iterable[Sequence[Any]]]
 """Runs a statement with ``%s`` for its parameters, and returns its rows."""
 
 _IN_ROWS = "id = ANY(%s)"
-_WITH_KEYS = "id = ANY(%s) AND key = ANY(%s)"
+_WITH_KEY = "id = ANY(%s) AND key = %s"
+_WITH_KEY_BETWEEN = "id = ANY(%s) AND key > %s AND key < %s"
 _WITH_KEY_CONTAINING = "id = ANY(%s) AND key = %s AND position(%s IN value) > 0"
 _IN_RANGE = "id = %s AND key > %s AND key < %s"
 _CONTAINING = f"{_IN_RANGE} AND position(%s IN value) > 0"
@@ -91,7 +92,8 @@ class StoredJobReader:
             return None
         ledgers = [ledger_row(name) for name in names]
         by_key: list[tuple[str, list[Any]]] = [
-            (_WITH_KEYS, [ledgers, [RECORD + id, CALL + id, OUTCOME + id]]),
+            (_WITH_KEY, [ledgers, RECORD + id]),
+            *((_WITH_KEY_BETWEEN, [ledgers, kind + id, kind + id + AFTER_ALL]) for kind in (CALL, OUTCOME)),
             (_WITH_KEY_CONTAINING, [ledgers, HEAD, id.encode()]),
             (_IN_ROWS, [[row_id(name, id) for name in names]]),
         ]
@@ -141,7 +143,7 @@ class StoredJobReader:
     def _in_ledger(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
         """Decode a job from the items of its ledger. Return None if it has expired."""
         record = JobRecord.read(id, items[RECORD + id])
-        call = items.get(CALL + id, record.call)
+        call = _joined(items, CALL + id) or record.call
         if call is None or record.has_expired(time.time()):
             return None
         job = StoredJob(name, self._first_part(call), record.status)
@@ -161,7 +163,7 @@ class StoredJobReader:
             is_stamped_later = record.listed_in is JobList.HANDLED and record.times
             job = job._replace(ended=record.times[-1] / 1000 if is_stamped_later else record.stamp / 1e6)
 
-        outcome = items.get(OUTCOME + id, record.outcome)
+        outcome = _joined(items, OUTCOME + id) or record.outcome
         if record.status == CANCELLED:
             return job._replace(failure=StoredFailure.of(RunCancelled, f"the job {name}[{id}] was cancelled"))
         if outcome is None:
@@ -173,3 +175,8 @@ class StoredJobReader:
     def _first_part(self, encoded: bytes) -> Any:
         """Decode the positional arguments of a call, or a result."""
         return self._codec.unpack_stored(encoded)[0]
+
+
+def _joined(items: dict[str, bytes], prefix: str) -> bytes:
+    """Return the value whose pieces have keys that begin so. It is empty if there are none."""
+    return b"".join(items[key] or b"" for key in sorted(items) if key.startswith(prefix))

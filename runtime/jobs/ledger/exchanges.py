@@ -29,6 +29,7 @@ class JobGrant(NamedTuple):
     token: int
     tries: int
     call: bytes | None
+    call_pieces: int = 0
     trace: str | None = None
     caller: Sequence[Any] | None = None
     unique_id: str | None = None
@@ -114,9 +115,11 @@ class ExchangeReply(NamedTuple):
         revoked: The tokens of the attempts that must stop.
         offer: The `JobOffer` that is left.
         failed: For each reported attempt that has failed its job, its token, and whether a caller will get the error.
+        rest: For how many seconds large reports must wait; see `large_values`.
     """
 
     grants: Sequence[Sequence[Any]] = ()
     revoked: Sequence[int] = ()
     offer: Sequence[Any] = (0, False)
     failed: Sequence[Sequence[Any]] = ()
+    rest: float = 0.0

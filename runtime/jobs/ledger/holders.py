@@ -278,6 +278,7 @@ class JobHolders:
             token,
             job.tries,
             job.call,
+            job.call_pieces,
             job.trace,
             job.caller,
             job.unique_id,

@@ -5,7 +5,7 @@ from itertools import batched
 from typing import TYPE_CHECKING
 
 from .head import LedgerHead
-from .keys import ALIAS, CALL, HEAD, OUTCOME, RECORD, events_key, ledger_row
+from .keys import ALIAS, CALL, HEAD, OUTCOME, RECORD, events_key, ledger_row, piece_keys
 from .records import INLINE_BYTES, QUEUED, JobRecord
 
 if TYPE_CHECKING:
@@ -13,6 +13,9 @@ if TYPE_CHECKING:
 
 PAGE = 256
 """The most items in one read."""
+
+PIECE_BYTES = 16 << 10
+"""The size of each item of a large value. SQLite reads the whole of every item that it passes on its way to a key."""
 
 RECORDS_CACHED = 4096
 """The most records of queued jobs that stay in memory, so that their start needs no read."""
@@ -90,11 +93,18 @@ class LedgerItems:
 
     async def call_of(self, job: JobRecord) -> bytes | None:
         """Return a job's encoded arguments, unless they are no longer kept."""
-        return await self.value(CALL + job.id) if job.has_large_call else job.call
+        return await self.large_value(CALL, job.id, job.call_pieces) if job.call_pieces else job.call
 
     async def outcome_of(self, job: JobRecord) -> bytes | None:
         """Return a job's encoded result or exception, if it has one."""
-        return await self.value(OUTCOME + job.id) if job.has_large_outcome else job.outcome
+        return await self.large_value(OUTCOME, job.id, job.outcome_pieces) if job.outcome_pieces else job.outcome
+
+    async def large_value(self, kind: str, id: str, count: int) -> bytes | None:
+        """Join the pieces of a job's value, with the changes that are not saved yet. Return None if it is gone."""
+        keys = piece_keys(kind, id, count)
+        source = self.changes if keys[0] in self.changes else await self.stored(keys)
+        pieces = [piece for piece in map(source.get, keys) if piece is not None]
+        return b"".join(pieces) if len(pieces) == count else None
 
     # ---- changing ----
 
@@ -105,20 +115,24 @@ class LedgerItems:
 
     def set_call(self, job: JobRecord, call: bytes | None) -> None:
         """Replace a job's arguments."""
-        is_large = call is not None and len(call) > INLINE_BYTES
-        if is_large or job.has_large_call:
-            self.changes[CALL + job.id] = call if is_large else None
-        job.call = None if is_large else call
-        job.has_large_call = is_large
+        job.call_pieces = self._set_pieces(CALL, job.id, job.call_pieces, call)
+        job.call = None if job.call_pieces else call
 
     def set_outcome(self, job: JobRecord, outcome: bytes | None, error: str | None) -> None:
         """Replace a job's result, or its exception and the text of that."""
-        is_large = outcome is not None and len(outcome) > INLINE_BYTES
-        if is_large or job.has_large_outcome:
-            self.changes[OUTCOME + job.id] = outcome if is_large else None
-        job.outcome = None if is_large else outcome
-        job.has_large_outcome = is_large
+        job.outcome_pieces = self._set_pieces(OUTCOME, job.id, job.outcome_pieces, outcome)
+        job.outcome = None if job.outcome_pieces else outcome
         job.error = error
+
+    def _set_pieces(self, kind: str, id: str, old_count: int, value: bytes | None) -> int:
+        """Replace the pieces of a job's value, and return their number. A value that fits into the record has none."""
+        if old_count:
+            self.changes.update(dict.fromkeys(piece_keys(kind, id, old_count)))
+        if value is None or len(value) <= INLINE_BYTES:
+            return 0
+        pieces = [value[start : start + PIECE_BYTES] for start in range(0, len(value), PIECE_BYTES)]
+        self.changes.update(zip(piece_keys(kind, id, len(pieces)), pieces, strict=True))
+        return len(pieces)
 
     def delete(self, job: JobRecord) -> None:
         """Delete a record, and the items that have the job's values."""

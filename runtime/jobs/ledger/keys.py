@@ -6,7 +6,7 @@ job gets a new one whenever it changes its status.
 =============================  ========================================================================================
 ``h``                          The `LedgerHead`
 ``j<id>``                      A `JobRecord`
-``c<id>``, ``r<id>``           Its arguments and its outcome, if they are large
+``c<id>/<n>``, ``r<id>/<n>``   The pieces of its arguments and of its outcome, if those are large
 ``a<unique id>``               The id of a job that has an idempotency key and an address
 ``m<id>/<page>``               A page of the items that it has emitted
 ``g<group>``                   The size of a group's line, and a key before its first block
@@ -71,6 +71,11 @@ def ledger_row(function: str) -> str:
 def is_job_id(text: object) -> bool:
     """Return whether a value has the form of the id under which a job is stored."""
     return isinstance(text, str) and _JOB_ID.fullmatch(text) is not None
+
+
+def piece_keys(kind: str, id: str, count: int) -> list[str]:
+    """Return the keys of a job's large value. `kind` is `CALL` or `OUTCOME`."""
+    return [f"{kind}{id}/{number:06x}" for number in range(count)]
 
 
 def events_key(id: str, page: int) -> str:

@@ -200,7 +200,7 @@ class JobLifecycle:
         if job.listed_in is JobList.RETRYING:
             self.enter(job, QUEUED)
             return True
-        if job.status not in ENDED or (job.call is None and not job.has_large_call):
+        if job.status not in ENDED or (job.call is None and not job.call_pieces):
             return False
         self.enter(job, QUEUED)
         self.items.set_outcome(job, None, None)

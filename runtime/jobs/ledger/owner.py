@@ -29,6 +29,7 @@ from .head import LedgerHead
 from .holders import JobHolders
 from .items import PAGE, LedgerItems
 from .keys import GROUP, HEAD, JobList
+from .large_values import LARGE_BYTES, WRITE_BYTES, LargeValueRests, fits_into_write
 from .lifecycle import JobLifecycle
 from .lines import JobLines
 from .outgoing import OutgoingDeliveries
@@ -46,9 +47,6 @@ WATCH_SECONDS = 10.0
 
 ERASURE_PATIENCE = 2.0
 """Seconds for which an erasure waits for the end of its job's attempt, which has the slot until then."""
-
-ENQUEUED_BYTES = 1 << 20
-"""A step takes no further large arguments beyond this, so that those delay no write for long."""
 
 type JobChange = Literal["cancel", "force", "retry", "erase", "handled"]
 """``force`` cancels without waiting for the attempt to stop, and also a failed job that waits for an operator.
@@ -123,6 +121,9 @@ class JobLedger:
         """The nodes that must ask after the next write, because their attempts are cancelled."""
         self._blocked_after: str | None = JobList.BLOCKED
         """Where the present review of the blocked jobs goes on."""
+        self._rests = LargeValueRests()
+        self._has_excess = False
+        """Whether the last step has left large requests behind."""
         self._woken = Signal()
         self._has_news = True
         self._is_stepping = False
@@ -149,6 +150,8 @@ class JobLedger:
             ]
 
         large_bytes = sum(len(new.call) for new in new_jobs if len(new.call) > INLINE_BYTES)
+        if large_bytes < LARGE_BYTES:
+            self._rests.on_small_job(monotonic())
         return await self._request([new.id for new in new_jobs], stage, large_bytes)
 
     async def look_up(self, ids: Sequence[str]) -> tuple[list[tuple[Any, ...]], bool]:
@@ -350,7 +353,13 @@ class JobLedger:
 
     def _seconds_until_due(self) -> float:
         clock = self._host.wall_clock
-        return min(self.next_due - clock.now(), self._head.next_sweep - clock.earliest())
+        rest = self._rest_seconds if self._has_excess else math.inf
+        return min(self.next_due - clock.now(), self._head.next_sweep - clock.earliest(), rest)
+
+    @property
+    def _rest_seconds(self) -> float:
+        """For how long large values must wait. Without a free slot, that would only hold up the small jobs too."""
+        return self._rests.seconds_left(monotonic()) if self.holders.free_slots else 0.0
 
     async def _serve(self) -> None:
         try:
@@ -417,7 +426,7 @@ class JobLedger:
         """Apply all requests, and all that is due, in one write. The order is that which the parts ask for."""
         jobs = self.jobs
         count = len(self._requests)
-        requests, excess = _split_by_size(self._requests)
+        requests, excess = _split_by_size(self._requests, is_resting=self._rest_seconds > 0)
         exchanges = list(self._exchanges)
         jobs.now = self._host.wall_clock.now()
         jobs.function = self.function
@@ -452,7 +461,7 @@ class JobLedger:
         self._announce(offer_for)
         self._items.trim(self.holders.grants.keys() | self._head.aside.keys())
         self._has_news |= (self._sent.is_due and not self.migration.lacks_front) or self._blocked_after is not None
-        self._has_news |= bool(excess)
+        self._has_excess = bool(excess)
 
     async def _bring_old_jobs(self, requests: list[_Request], sent: dict[str, NewJob]) -> list[_Request]:
         """Migrate the jobs that a step is about. Take out what must wait for an old node, and return such requests."""
@@ -513,7 +522,10 @@ class JobLedger:
         if self._missing_entry is not None:  # A write has the entries of only one index, and needs an item.
             await self._store_items({HEAD: await self._items.value(HEAD)}, DIRECTORY, {self._missing_entry: True})
             self._missing_entry = None
+        began = monotonic()
         await self._store_items(changes, enqueued_items.ROW, dict.fromkeys(sent_keys, False))
+        if sum(map(len, filter(None, changes.values()))) >= WRITE_BYTES:
+            self._rests.on_large_write(began, monotonic())
         self._saved_progress = progress
 
     async def _store_items(self, items: dict[str, bytes | None], index: str, entries: dict[str, bool]) -> None:
@@ -540,7 +552,9 @@ class JobLedger:
         self._offered[exchange.node] = offer
         self._to_tell.discard(exchange.node)
         failed = [(token, self._is_heard(job)) for token, job in self.holders.failed.get(exchange.node, ())]
-        return ExchangeReply(grants, revoked, tuple(offer), failed)
+        if any(grant[3] is not None for grant in grants):  # Its arguments are small.
+            self._rests.on_small_job(monotonic())
+        return ExchangeReply(grants, revoked, tuple(offer), failed, self._rest_seconds)
 
     def _is_heard(self, job: JobRecord) -> bool:
         """Return whether a caller is about to get a failed job's error."""
@@ -572,17 +586,17 @@ class JobLedger:
         self._to_tell.clear()
 
 
-def _split_by_size(requests: Sequence[_Request]) -> tuple[list[_Request], list[_Request]]:
+def _split_by_size(requests: Sequence[_Request], *, is_resting: bool) -> tuple[list[_Request], list[_Request]]:
     """Return the requests that fit into one write, and the others."""
     fitting: list[_Request] = []
     excess: list[_Request] = []
     size = 0
     for request in requests:
-        if request.large_bytes and size >= ENQUEUED_BYTES:
-            excess.append(request)
-        else:
+        if fits_into_write(request.large_bytes, size, is_resting=is_resting):
             fitting.append(request)
             size += request.large_bytes
+        else:
+            excess.append(request)
     return fitting, excess
 
 

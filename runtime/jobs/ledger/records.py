@@ -59,7 +59,7 @@ class JobRecord:
         id: It is in the item's key, and all other fields are in its value, in this order.
         began: The Unix time at which it was saved.
         call: The encoded arguments, keywords and id, unless they are large or no longer kept.
-        has_large_call: Whether those have an item of their own.
+        call_pieces: If they are large, the number of their items.
         trace: The trace field of the message that has enqueued it, with the carried variables.
         group: The digest of its group.
         stamp: When it got its status; see `keys`.
@@ -69,7 +69,7 @@ class JobRecord:
         times: The beginnings and ends of attempts, alternating, in Unix milliseconds.
         error: The text of its latest attempt's exception, or why it is blocked.
         outcome: The encoded result, or with an `error` the encoded exception, unless that is large.
-        has_large_outcome: Whether that has an item of its own.
+        outcome_pieces: If it is large, the number of its items.
         result_stamp: The digest of the `ResultStamp` of the code that has returned the result.
         key: Its idempotency key, behind the prefix of that key's owner.
         digest: With a key, the digest of its arguments.
@@ -96,7 +96,7 @@ class JobRecord:
     id: str
     began: float
     call: bytes | None
-    has_large_call: bool = False
+    call_pieces: int = 0
     trace: str | None = None
     group: str = NO_GROUP
     priority: int = 0
@@ -108,7 +108,7 @@ class JobRecord:
     times: Sequence[int] = ()
     error: str | None = None
     outcome: bytes | None = None
-    has_large_outcome: bool = False
+    outcome_pieces: int = 0
     result_stamp: int = 0
     key: str | None = None
     digest: bytes | None = None

@@ -229,7 +229,7 @@ class _LeavingLedger:
         for job in jobs:
             if job.has_expired(time.time()) and not job.parents and job.source is None:
                 continue
-            async with large if job.has_large_call or job.has_large_outcome or job.pages else contextlib.nullcontext():
+            async with large if job.call_pieces or job.outcome_pieces or job.pages else contextlib.nullcontext():
                 await self._rows.add_job(self.function, await self._with_values(job))
 
     async def _with_values(self, job: JobRecord) -> OldJob:

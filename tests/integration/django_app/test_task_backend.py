@@ -155,8 +155,8 @@ waiting = [write.using(queue_name="serial", priority=priority).enqueue(str(prior
 while len(json.loads(runs("list", "--status", "queued", "--json"))["runs"]) < 3:
     time.sleep(0.1)
 until(write.enqueue("go"))
-large = until(echo.enqueue("x" * 5000))
-assert (large.args, large.return_value) == (["x" * 5000], [["x" * 5000], {}])
+large = until(echo.enqueue("x" * 50_000))
+assert (large.args, large.return_value) == (["x" * 50_000], [["x" * 50_000], {}])
 assert until(first).started_at == began
 until(waiting[0])
 assert notes() == ["go", "100", "0", "-100"], notes()

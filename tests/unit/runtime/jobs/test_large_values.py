@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import random
+from statistics import median
 from typing import Any
 
 import pytest
 
 from ringcast import CodecError, NodeConfig, current_job, job
 from ringcast.runtime.durable.access.node_store import NodeStore
-from ringcast.runtime.jobs.ledger.keys import ledger_row
+from ringcast.runtime.jobs.ledger.items import PIECE_BYTES
+from ringcast.runtime.jobs.ledger.keys import CALL, OUTCOME, ledger_row
 from ringcast.testing import cluster, simulated, wait_for_sent_work
 from tests.simulation.jobs.operating import only_on, queue_node
 
 LARGE = 300_000
 BOUND = 2_000_000
+LARGE_WRITE = 0.05
 
 
 @job(name="large.measure")
@@ -107,3 +111,82 @@ async def test_follow_ups_that_exceed_a_message_fail_their_job_and_stop_no_other
             assert await (await c.enqueue(produce, 1)).result() == bytes(1)
             with pytest.raises(CodecError, match="max_message_bytes"):
                 await too_large.result()
+
+
+@job(name="large.echo", concurrency=100)
+async def echo(data: bytes, result: int = 0, emitted: int = 0) -> bytes:
+    this = current_job()
+    assert this is not None
+    if emitted:
+        this.emit(bytes(emitted))
+    return bytes(result) or data
+
+
+@pytest.fixture
+def slow_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A write takes a millisecond, and `LARGE_WRITE` for each large value."""
+    original = NodeStore.write
+
+    async def write(self: NodeStore, write: Any) -> Any:
+        size = sum(len(value or b"") for _, value in write.items)
+        await asyncio.sleep(0.001 + LARGE_WRITE * size / LARGE)
+        return await original(self, write)
+
+    monkeypatch.setattr(NodeStore, "write", write)
+
+
+async def seconds_of_echo(c: Any, data: bytes, **sizes: int) -> float:
+    began = asyncio.get_running_loop().time()
+    result = await (await c.enqueue(echo, data, **sizes)).result()
+    assert result == (bytes(sizes.get("result", 0)) or data)
+    return asyncio.get_running_loop().time() - began
+
+
+@pytest.mark.parametrize(
+    ("data", "sizes"),
+    [(bytes(LARGE), {"result": 1}), (b"", {"result": LARGE}), (b"", {"emitted": LARGE}), (bytes(LARGE), {})],
+    ids=["arguments", "results", "items", "both"],
+)
+@pytest.mark.usefixtures("slow_disk")
+@simulated
+async def test_most_small_jobs_are_as_quick_beside_large_values_as_alone(data: bytes, sizes: dict[str, int]) -> None:
+    async with cluster(1) as c:
+        await seconds_of_echo(c, b"first")
+        alone = await seconds_of_echo(c, b"small")
+        large = asyncio.gather(*(seconds_of_echo(c, data, **sizes) for _ in range(30)))
+        beside = []
+        while not large.done():
+            await asyncio.sleep(0.031)
+            beside.append(await seconds_of_echo(c, b"small"))
+        await large
+    assert median(beside) < 2 * alone
+    assert max(beside) < alone + 4 * LARGE_WRITE
+
+
+@pytest.mark.usefixtures("slow_disk")
+@simulated
+async def test_large_values_do_not_rest_if_there_are_no_small_jobs() -> None:
+    async with cluster(1) as c:
+        seconds = await asyncio.gather(*(seconds_of_echo(c, bytes(LARGE)) for _ in range(30)))
+    assert max(seconds) < 1.2 * 60 * LARGE_WRITE
+
+
+@pytest.mark.parametrize("size", [1024, PIECE_BYTES - 50, PIECE_BYTES, 2 * PIECE_BYTES - 4, 300 * PIECE_BYTES])
+@simulated
+async def test_a_value_is_whole_and_leaves_no_piece_behind(size: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    stored: dict[str, bytes | None] = {}
+    original = NodeStore.write
+
+    async def write(self: NodeStore, write: Any) -> Any:
+        if write[0] == ledger_row(echo.name):
+            stored.update(write.items)
+        return await original(self, write)
+
+    monkeypatch.setattr(NodeStore, "write", write)
+    async with cluster(1) as c:
+        data = random.Random(size).randbytes(size)
+        handle = await c.enqueue(echo, data)
+        assert await handle.result() == data
+        assert max(len(value or b"") for value in stored.values()) <= PIECE_BYTES
+        assert await c.erase(c.ref(echo.actor_class, handle.id))
+    assert {value for key, value in stored.items() if key.startswith((CALL, OUTCOME))} == {None}
