@@ -77,5 +77,7 @@ def _if_open(stream: Any, otherwise: Any) -> Any:
 def flush_streams() -> None:
     """Write out what has been printed."""
     for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(Exception):  # the application may have replaced or closed it
+        try:
             stream.flush()
+        except Exception:  # the application may have replaced or closed it
+            continue

@@ -22,8 +22,12 @@ class _AttemptImports:
     """Finds what the imports of one attempt set."""
 
     def __init__(self) -> None:
-        self._not_by_job = _present_values()
+        self._at_start = copy_context()
         self._before: dict[int, _Values] = {}
+
+    @functools.cached_property
+    def _not_by_job(self) -> _Values:
+        return dict(self._at_start)
 
     def begin(self, number: int) -> None:
         self._before[number] = _present_values()
@@ -53,8 +57,9 @@ def context_for_attempt() -> Context:
 def _begin_attempt() -> None:
     for variable, value in _set_by_imports.copy().items():  # Another thread may be importing.
         variable.set(value)
-    decimal.setcontext(decimal.getcontext().copy())
-    _imports.set(_AttemptImports())
+    decimals = decimal.getcontext()
+    _imports.set(_AttemptImports())  # It keeps those settings, which the attempt cannot change.
+    decimal.setcontext(decimals.copy())
 
 
 @functools.cache

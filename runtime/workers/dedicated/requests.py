@@ -230,9 +230,7 @@ class RequestHandler:
             if is_running:  # a thread that outlives its job must not report progress for the next one
                 self._send((PROGRESS, self._packer.dump(item, is_result=True).payload))
 
-        folder = ""
-        with contextlib.suppress(OSError):  # the working directory may have been removed
-            folder = os.getcwd()
+        folder = _working_folder()
         streams = StandardStreams()
         try:
             return self._invoke(call, self._jobs[name], emit)
@@ -240,8 +238,16 @@ class RequestHandler:
             is_running = False
             if WorkerMain.is_this_process:
                 streams.restore()
-            with contextlib.suppress(OSError):
-                os.chdir(folder)
+            if _working_folder() != folder:
+                with contextlib.suppress(OSError):
+                    os.chdir(folder)
+
+
+def _working_folder() -> str:
+    try:
+        return os.getcwd()
+    except OSError:  # It has been removed.
+        return ""
 
 
 def _generator_of(items: Iterable[object]) -> Generator[object]:

@@ -19,11 +19,13 @@ class JobTurns[W]:
     """The running and waiting jobs of one node. A waiter is any hashable value that stands for a job.
 
     Attributes:
+        running: The number of jobs that have a turn.
         allowed: How many jobs may run without an extra process. It is below the limit while memory is short.
     """
 
     def __init__(self, limit: int) -> None:
         """Allow `limit` running jobs, or up to twice as many with the extra processes."""
+        self.running = 0
         self.allowed = limit
         self._limit = limit
         self._running: Counter[str] = Counter()
@@ -31,11 +33,6 @@ class JobTurns[W]:
         """The waiters of each function that has any. The function whose turn is next comes first."""
         self._passed_over_at: dict[str, float] = {}
         """When each waiting function was first overtaken since its last start."""
-
-    @property
-    def running(self) -> int:
-        """The number of jobs that have a turn."""
-        return self._running.total()
 
     @property
     def free(self) -> int:
@@ -56,6 +53,7 @@ class JobTurns[W]:
         waiters = self._waiting.get(function)
         if waiters is None or waiter not in waiters:
             self._running[function] -= 1
+            self.running -= 1
             return
         del waiters[waiter]
         if not waiters:
@@ -77,12 +75,13 @@ class JobTurns[W]:
         if waiters:
             self._waiting[function] = waiters  # it is now the last in line
         self._running[function] += 1
+        self.running += 1
         return waiter
 
     def _choose_for_free_process(self, now: float) -> str:
         # Whoever overtakes a function overtakes all before it, so the first in line has been passed over longest.
         first = next(iter(self._waiting))
-        if now - self._passed_over_at.get(first, now) >= PASSED_OVER_MAX:
+        if len(self._waiting) == 1 or now - self._passed_over_at.get(first, now) >= PASSED_OVER_MAX:
             return first
         chosen = min(self._waiting, key=self._running.__getitem__)
         for overtaken in takewhile(lambda function: function != chosen, self._waiting):

@@ -116,6 +116,8 @@ class JobWorkers:
         self._preloader = Preloader(host, launcher) if config.preload_jobs and has_processes and PRELOADS else None
         self._addresses: dict[str, tuple[object, JobAddress | None]] = {}
         """The latest job of each name, with its address."""
+        self._code_version: object = None
+        """Kept for one iteration of the loop, in which a batch of jobs starts. Finding it looks at each module."""
         self._idle: IdleWorkers[_JobProcess] = IdleWorkers(lambda idle: idle.process.retire())
 
     async def reserve(
@@ -270,9 +272,11 @@ class JobWorkers:
 
     def _take_idle(self) -> _JobProcess | None:
         """Take an idle process, and retire those before it that cannot be used any more."""
-        code_version = self._launcher.code_version()
+        if self._code_version is None:
+            self._code_version = self._launcher.code_version()
+            self._host.loop.call_soon(setattr, self, "_code_version", None)
         while (idle := self._idle.take(lambda _: True)) is not None:
-            if idle.is_reusable and idle.process.code_version == code_version:
+            if idle.is_reusable and idle.process.code_version == self._code_version:
                 return idle
             idle.process.retire()
         return None
