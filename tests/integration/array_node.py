@@ -1,4 +1,4 @@
-"""A node that returns the buffers it gets, and says how they arrived. It also runs on the code of the release before."""
+"""A node that returns the buffers it gets, and says how they arrived. It also runs on the release before."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Large values between real processes: of this release and the one before, of other users, in containers, and killed."""
+"""Large values between real processes: of the release before, of another user, in a container, and killed."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ringcast.system import blocks
+from ringcast.system import mappings
 from ringcast.system.blocks import BLOCK_BYTES, FILES_MAX, Block, BlockPool, read_block
 from tests.shared_memory import block_descriptors, block_mappings
 
@@ -96,7 +96,7 @@ async def test_descriptors_and_mappings_are_bounded(pool: BlockPool, monkeypatch
     del in_use[0]
     block = write(pool, bytes(BLOCK_BYTES))
     assert len(pool._files) == FILES_MAX
-    monkeypatch.setattr(blocks, "MAPPINGS_MAX", len(blocks._mappings) + 1)
+    monkeypatch.setattr(mappings, "MAPPINGS_MAX", len(mappings._mappings) + 1)
     parts = mapped(block, BLOCK_BYTES) + mapped(block, BLOCK_BYTES)
     assert [type(part) for part in parts] == [mmap.mmap, bytearray]
 

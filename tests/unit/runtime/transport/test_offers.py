@@ -26,7 +26,7 @@ from tests.integration.array_node import ArrayMirror, describe
 from tests.large_values import send_generated_values
 from tests.shared_memory import block_behind, block_descriptors, block_mappings
 from tests.unit.runtime.outside import outside
-from tests.unit.runtime.places import REMOTE, Place, a_place, eventually
+from tests.unit.runtime.places import LOCAL, REMOTE, Place, a_place, eventually
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has blocks")
 
@@ -51,13 +51,13 @@ def link_of(place: Place) -> Any:
 
 
 @pytest.mark.parametrize("seed", range(1))
-@pytest.mark.parametrize("way", ["blocks", "other machine", "no file", "no room", "not opened"])
+@pytest.mark.parametrize("way", ["blocks", "same node", "other machine", "no file", "no room", "not opened"])
 async def test_generated_values_arrive_equal(way: str, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     match way:
         case "other machine":
             monkeypatch.setattr(hello, "sharing_domain", lambda: os.urandom(8).hex())
         case "no file":
-            fail_at(monkeypatch, blocks, "_create_in_memory", 1)
+            fail_at(monkeypatch, blocks, "create_in_memory", 1)
         case "no room":
             fail_at(monkeypatch, blocks._BlockFile, "write", 3)
             fail_at(monkeypatch, blocks.BlockWriter, "finish", 5)
@@ -66,9 +66,9 @@ async def test_generated_values_arrive_equal(way: str, seed: int, monkeypatch: p
         case _:
             pass
     before = block_descriptors()
-    async with a_place(REMOTE) as place:
+    async with a_place(LOCAL if way == "same node" else REMOTE) as place:
         await send_generated_values(place.node, seed, 6)
-        assert bool(block_descriptors() - before) == (way not in ("other machine", "no file"))
+        assert bool(block_descriptors() - before) == (way not in ("same node", "other machine", "no file"))
 
 
 async def test_a_model_of_hundreds_of_arrays_is_one_block_and_is_copied_nowhere_else() -> None:
