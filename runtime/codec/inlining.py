@@ -51,6 +51,9 @@ def inlined_layout(head: bytes, sizes: Sequence[int]) -> Layout:
     marker = _msgpack.ExtType(0, os.urandom(16))
     packed_marker: bytes = _msgpack.packb(marker)
 
+    def mark(_: object) -> object:
+        return marker
+
     def lay_out(depth: int, data: bytes) -> Layout:
         if depth > MAX_DEPTH:
             raise CodecError(TOO_DEEP)
@@ -60,18 +63,19 @@ def inlined_layout(head: bytes, sizes: Sequence[int]) -> Layout:
             if code in _REFERENCES:
                 number = _msgpack.unpackb(payload)
                 fillings.append([BYTES_HEAD.pack(BIN_32, unused.pop(number)), int(number)])
-            elif unused and any(reference in payload for reference in _REFERENCES):
-                inner = lay_out(depth + 1, payload)
-                fillings.append([_EXTENSION_HEAD.pack(_EXT_32, size_of_layout(inner, sizes), code), *inner])
             else:
-                return _msgpack.ExtType(code, payload)
+                may_refer = unused and any(reference in payload for reference in _REFERENCES)
+                inner: Layout = lay_out(depth + 1, payload) if may_refer else [payload]
+                if len(inner) == 1:
+                    return _msgpack.ExtType(code, payload)
+                fillings.append([_EXTENSION_HEAD.pack(_EXT_32, size_of_layout(inner, sizes), code), *inner])
             return object()  # each is a different key, if it stands in a dict
 
         check_msgpack(data)
         # Unlike `unpackb`, an Unpacker keeps its state off the C stack, which deep nesting would overflow.
         unpacker = _msgpack.Unpacker(ext_hook=replace, strict_map_key=False, max_buffer_size=len(data))
         unpacker.feed(data)
-        marked = cast("bytes", _msgpack.packb(unpacker.unpack(), default=lambda _: marker))  # pyright: ignore
+        marked = cast("bytes", _msgpack.packb(unpacker.unpack(), default=mark))
         first, *rest = marked.split(packed_marker)
         layout: Layout = [first]
         for filling, after in zip(fillings, rest, strict=True):

@@ -89,7 +89,7 @@ def take(offer: Offer, lengths: list[int], arrays: Collection[int], then: Callab
         return taken
 
     copied = sum(lengths[at] for at in offered if at not in arrays or lengths[at] < BLOCK_BYTES)
-    _attempt(read, copied, then, otherwise={})
+    _attempt(read, copied, then, otherwise=dict[int, Any]())
 
 
 def _attempt[T](copy: Callable[[], T], size: int, then: Callable[[T], None], *, otherwise: T) -> None:

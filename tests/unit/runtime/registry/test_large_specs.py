@@ -32,7 +32,10 @@ def test_a_spec_begins_like_one_without_an_outline(seed: int) -> None:
     chance = random.Random(seed)
     keys = {(chance.randbytes(OUT_OF_BAND), number): number for number in range(2)}
     value = a_value(chance)
-    arguments = [[value, Layer(a_value(chance)), range(53)], {"keys": keys, "pickled": partial(len, bytes(OUT_OF_BAND))}]
+    arguments = [
+        [value, Layer(a_value(chance)), range(53)],
+        {"keys": keys, "pickled": partial(len, bytes(OUT_OF_BAND))},
+    ]
     spec = specs.pack_spec(codec, codec.pack_parts(arguments), PLACEMENT)
     without_outline = codec.pack([codec.pack(arguments), specs.placement_to_wire(PLACEMENT)])
     assert codec.unpack(spec)[:2] == codec.unpack(without_outline)
