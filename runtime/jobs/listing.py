@@ -14,7 +14,15 @@ from uuid import UUID
 from ringcast.errors import StoreError
 
 from ...actors.job_target import JOB_HANDLER, KEYED_PREFIX
-from ..durable.workflows.handles.listing import PAGE, SEARCHED, STATUSES, FoundRun, gather_outside_turn, run_cursor
+from ..durable.workflows.handles.listing import (
+    PAGE,
+    SEARCHED,
+    STATUSES,
+    FoundRun,
+    gather_outside_turn,
+    run_cursor,
+    take,
+)
 from ..durable.workflows.history.keys import id_of
 from ..durable.workflows.history.selector import RunSelector
 from .found_job import FoundJob
@@ -135,7 +143,7 @@ class JobListing:
     async def pages_in(self, head: LedgerHead, name: JobList, size: int) -> AsyncIterator[list[FoundJob]]:
         """Yield the jobs of one list, the newest first. The pages begin at `size`, and grow."""
         entries = self._entries_in(name, _OLDEST)
-        while _may_have_jobs(head, name) and (page := await _take(entries, size)):
+        while _may_have_jobs(head, name) and (page := await take(entries, size)):
             yield await self._read_entries(head, page)
             size = min(8 * size, PAGE)
 
@@ -149,7 +157,7 @@ class JobListing:
         head = await self.head()
         # A job's stamp is never before its beginning.
         greatest_age = _OLDEST - (max(selector.since or 0.0, placed_since) * SECOND - 1)
-        page = [one for one in await _take(self._entries(head, selector, place), PAGE) if one.age <= greatest_age]
+        page = [one for one in await take(self._entries(head, selector, place), PAGE) if one.age <= greatest_age]
         jobs = [job for job in await self._read_entries(head, page) if matches(selector, job, is_loose=is_loose)]
         return jobs, page[-1].place if len(page) == PAGE else None
 
@@ -164,7 +172,7 @@ class JobListing:
         head = await self.head()
         if not (is_job_id(id) or head.has_aliases):  # Only a job with an alias has a key that its caller has spelled.
             return [], None
-        page = await _take(self._entries(head, RunSelector(), place), SEARCHED)
+        page = await take(self._entries(head, RunSelector(), place), SEARCHED)
         # Only a job with an idempotency key has other ids than that under which it is stored.
         jobs = await self._read_entries(head, [one for one in page if one.id.startswith(KEYED_PREFIX)])
         return [job for job in jobs if id in ids_of(job.record)], page[-1].place if len(page) == SEARCHED else None
@@ -180,9 +188,7 @@ class JobListing:
 
     async def _records(self, ids: Iterable[str]) -> list[JobRecord]:
         keys = [RECORD + id for id in ids]
-        values: dict[str, bytes] = {}
-        for start in range(0, len(keys), PAGE):
-            values |= await self._store.find_items(self.items.row, keys[start : start + PAGE])
+        values = await self.items.stored(keys)
         now = self._host.wall_clock.earliest()
         records = (JobRecord.read(key.removeprefix(RECORD), values[key]) for key in keys if key in values)
         return [job for job in records if not job.has_expired(now)]
@@ -245,7 +251,7 @@ async def newest_jobs(
     try:
         heads = dict(zip(listings, await gather_outside_turn(one.head() for one in listings), strict=True))
         entries = _merged([one._entries(head, RunSelector(statuses), place) for one, head in heads.items()], place)
-        while left and (page := await _take(entries, int(min(left, PAGE)))):
+        while left and (page := await take(entries, int(min(left, PAGE)))):
             jobs: list[tuple[str, FoundJob]] = []
             for one, head in heads.items():
                 own = await one._read_entries(head, [entry for entry in page if entry.function == one.function])
@@ -281,10 +287,3 @@ def _found(job: JobRecord, running: dict[str, tuple[str, int]]) -> FoundJob:
     """Return a job with its grant, unless that has ended since the head was read."""
     grant = running.get(job.id)
     return FoundJob(job, grant if grant is not None and job.status == QUEUED and job.stamp < grant[1] else None)
-
-
-async def _take(entries: AsyncIterator[_Entry], count: int) -> list[_Entry]:
-    page: list[_Entry] = []
-    while len(page) < count and (entry := await anext(entries, None)) is not None:
-        page.append(entry)
-    return page

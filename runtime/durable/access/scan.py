@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
+from itertools import batched
 from typing import TYPE_CHECKING, Any, Protocol
 
 from ringcast._timing.clock import monotonic
@@ -90,6 +91,8 @@ def due_rows(store: Store, before: float, after: tuple[float, str] | None, size:
 class _HasItems(Protocol):
     async def items(self, row: str, after: str, limit: int, /) -> list[tuple[str, bytes]]: ...
 
+    async def find_items(self, row: str, keys: Sequence[str], /) -> dict[str, bytes]: ...
+
 
 def items(store: _HasItems, row: str, prefix: str, most: int = ITEMS) -> Scan[tuple[str, bytes]]:
     """Scan a row's items whose keys extend `prefix`, at `most` so many at a time."""
@@ -100,3 +103,24 @@ def items(store: _HasItems, row: str, prefix: str, most: int = ITEMS) -> Scan[tu
         return page, (page[-1][0], min(4 * size, most)) if len(page) == size else None
 
     return Scan(read, (prefix, FIRST_ITEMS))
+
+
+async def first_items(store: _HasItems, row: str, prefix: str, after: str, most: float) -> list[tuple[str, bytes]]:
+    """Return up to `most` items of a row whose keys begin with `prefix`, and follow `after`."""
+    found: list[tuple[str, bytes]] = []
+    while len(found) < most:
+        size = int(min(most - len(found), ITEMS))
+        page = [item for item in await store.items(row, after, size) if item[0].startswith(prefix)]
+        found += page
+        if len(page) < size:
+            break
+        after = page[-1][0]
+    return found
+
+
+async def find_items(store: _HasItems, row: str, keys: Iterable[str]) -> dict[str, bytes]:
+    """Look up any number of items in one row."""
+    found: dict[str, bytes] = {}
+    for page in batched(keys, ITEMS, strict=False):
+        found |= await store.find_items(row, page)
+    return found

@@ -74,12 +74,9 @@ def sent_messages(connection: object) -> list[SentMessage] | Coroutine[Any, Any,
     return listing if adapted is None or adapted.is_async else run_blocking(listing)
 
 
-async def _list_messages(session: object, connection: ApplicationConnection | None) -> list[SentMessage]:
-    # Messages for the memory store wait in the session. Those for PostgreSQL are rows in its transaction.
-    items = [(item.id, item.value) for item in pending_items(session)]
-    if connection is not None and not items and leads_to_postgresql(session):
-        items = await _uncommitted_rows(connection)
-    codec = Codec(
+def codec_without_node() -> Codec:
+    """Return a codec for stored values, whose refs belong to no node."""
+    return Codec(
         allow_pickle=False,
         ref_type=ActorRef,
         ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
@@ -87,6 +84,14 @@ async def _list_messages(session: object, connection: ApplicationConnection | No
         actor_type=Actor,
         is_for_store=True,
     )
+
+
+async def _list_messages(session: object, connection: ApplicationConnection | None) -> list[SentMessage]:
+    # Messages for the memory store wait in the session. Those for PostgreSQL are rows in its transaction.
+    items = [(item.id, item.value) for item in pending_items(session)]
+    if connection is not None and not items and leads_to_postgresql(session):
+        items = await _uncommitted_rows(connection)
+    codec = codec_without_node()
     return [_decode_with_arguments(key, value, codec) for key, value in items]
 
 

@@ -5,8 +5,6 @@ It is an index with an entry for each ledger. A search among the rows would read
 
 from typing import TYPE_CHECKING
 
-from ringcast.errors import ConfigError
-
 from ...durable.access import scan
 from ...durable.indexes.entries import index_id
 from ...durable.rows.ledger_rows import LEDGER_CLASS, function_of_row
@@ -20,9 +18,7 @@ DIRECTORY = index_id(LEDGER_CLASS)
 
 async def missing_entry(store: NodeStore, cluster: str, function: str) -> str | None:
     """Return the key of a ledger's entry, unless that is stored, or the store keeps no indexes."""
-    try:
-        store.index_store()
-    except ConfigError:
+    if store.index_store_if_any() is None:
         return None
     key = digest(cluster, 16) + digest(function, 32)
     return None if await store.find_items(DIRECTORY, [key]) else key

@@ -2,8 +2,8 @@
 
 import math
 from bisect import bisect_right
-from dataclasses import dataclass, field
-from operator import itemgetter
+from dataclasses import dataclass, field, fields
+from operator import attrgetter, itemgetter
 from typing import Any, Self
 
 from .keys import TIMER, JobList
@@ -146,34 +146,9 @@ class LedgerHead:
 
     def encoded(self) -> bytes:
         """Return the value of the item."""
-        holders = {
-            node: (one.incarnation, one.lineage, one.view, one.sequence, one.jobs, one.cancelled)
-            for node, one in self.holders.items()
-        }
-        return encode(
-            (
-                self.stamp,
-                self.is_paused,
-                holders,
-                self.aside,
-                self.waiting_times.periods,
-                self.counts,
-                self.timers_after,
-                self.next_timer,
-                self.next_sweep,
-                self.last_expiry,
-                self.outgoing,
-                self.schedule,
-                self.scheduled_job,
-                self.causes,
-                self.old_rows,
-                self.has_old_pause,
-                self.old_ids_until,
-                self.has_aliases,
-                self.first_stamp,
-                self.last_old_stamp,
-            )
-        )
+        stamp, is_paused, _, aside, _, *rest = _head_fields(self)
+        holders = {node: _holder_fields(holder) for node, holder in self.holders.items()}
+        return encode((stamp, is_paused, holders, aside, self.waiting_times.periods, *rest))
 
     @property
     def has_open_jobs(self) -> bool:
@@ -208,6 +183,10 @@ class LedgerHead:
     def grants(self) -> dict[str, tuple[str, int]]:
         """Return the node and the token of each job that is held, by its id."""
         return {id: (node, token) for node, holder in self.holders.items() for token, id in holder.jobs.items()}
+
+
+_holder_fields = attrgetter(*(one.name for one in fields(JobHolder)))
+_head_fields = attrgetter(*(one.name for one in fields(LedgerHead)))
 
 
 def add_count(counts: dict[str, int], name: str, change: int) -> None:

@@ -1,9 +1,9 @@
 """`LedgerItems`: reads the items of a ledger's row, and collects the changes for its next write."""
 
 from collections.abc import Collection, Iterable, Sequence
-from itertools import batched
 from typing import TYPE_CHECKING
 
+from ...durable.access import scan
 from .head import LedgerHead
 from .keys import ALIAS, CALL, HEAD, OUTCOME, RECORD, events_key, ledger_row, piece_keys
 from .records import INLINE_BYTES, QUEUED, JobRecord
@@ -52,10 +52,7 @@ class LedgerItems:
 
     async def stored(self, keys: Iterable[str]) -> dict[str, bytes]:
         """Return the saved items that have some keys."""
-        found: dict[str, bytes] = {}
-        for page in batched(keys, PAGE, strict=False):
-            found |= await self._store.find_items(self.row, page)
-        return found
+        return await scan.find_items(self._store, self.row, keys)
 
     async def with_aliased(self, ids: Sequence[str]) -> list[str]:
         """Return some ids, and those that they are aliases of. Load the records of the latter."""
@@ -65,23 +62,14 @@ class LedgerItems:
 
     async def stored_range(self, prefix: str, after: str, most: float) -> list[tuple[str, bytes]]:
         """Return up to `most` saved items whose keys begin with `prefix` and follow `after`."""
-        items: list[tuple[str, bytes]] = []
-        while len(items) < most:
-            size = int(min(most - len(items), PAGE))
-            page = [item for item in await self._store.items(self.row, after, size) if item[0].startswith(prefix)]
-            items += page
-            if len(page) < size:
-                break
-            after = page[-1][0]
-        return items
+        return await scan.first_items(self._store, self.row, prefix, after, most)
 
     async def load(self, ids: Iterable[str]) -> None:
         """Read the records of some jobs, unless they are in memory. `get` has them until the next write."""
         keys = [RECORD + id for id in ids if id not in self._records]
-        for page in batched((key for key in keys if key not in self.changes), PAGE, strict=False):
-            for key, value in (await self._store.find_items(self.row, page)).items():
-                job = JobRecord.read(key[1:], value)
-                self._used.append(self._records.setdefault(job.id, job))
+        for key, value in (await self.stored(key for key in keys if key not in self.changes)).items():
+            job = JobRecord.read(key[1:], value)
+            self._used.append(self._records.setdefault(job.id, job))
 
     def get(self, id: str) -> JobRecord | None:
         """Return a record that is in memory. After `load`, None means that there is no such job."""

@@ -28,7 +28,7 @@ from ...durable.access import scan
 from ...durable.indexes.entries import index_id
 from ...durable.rows.row_names import actor_of_row, row_id, row_prefixes
 from ...durable.workflows.history.keys import KEPT
-from ...stores import IndexStore, with_removal
+from ...stores import with_removal
 from ..ledger.holders import JobHolders
 from ..ledger.lifecycle import JobLifecycle
 from ..ledger.records import JobRecord, NewJob
@@ -61,16 +61,9 @@ _IS_ROW = "["
 """Begins the name of a row, which a request may have among its ids."""
 
 
-def _index_store(store: NodeStore) -> IndexStore | None:
-    try:
-        return store.index_store()
-    except ConfigError:
-        return None
-
-
 async def has_old_rows(store: NodeStore, function: str) -> bool:
     """Return whether the function with this stored name has rows to migrate, as far as two reads can tell."""
-    indexed = _index_store(store)
+    indexed = store.index_store_if_any()
     if indexed is None:
         return bool(await store.items(old_queue_row(function), "", 1))
     with store.failures:
@@ -108,10 +101,9 @@ class LedgerMigration:
         self._name = self._jobs.function.stored_name
         self._request = request
         self._wake = wake
-        self._indexed = _index_store(store)
+        self._indexed = store.index_store_if_any()
         self._admission = OldJobAdmission(*parts)
-        has_index = self._indexed is not None
-        self._transfer = RowTransfer(host, store, self._jobs, self._admission, write, has_index=has_index)
+        self._transfer = RowTransfer(host, store, self._jobs, self._admission, write)
         self._queue = OldJobQueue(host, store, self._name)
         self._schedule_row = row_id(self._name, SCHEDULE)
 
@@ -145,7 +137,7 @@ class LedgerMigration:
         has_rows = is_unfinished or await has_old_rows(self._store, self._name)
         if has_rows:
             self.lacks_front = True
-            self._admission.rows_with_slot = {run.row for run in await self._queue.holders()}
+            self._admission.rows_with_slot = {run.row for run in await self._queue.items.holders()}
         self._note_members()
         if has_rows or was_beside_old_nodes or self.is_beside_old_nodes:
             self._begin()
@@ -325,11 +317,7 @@ class LedgerMigration:
             with self._store.failures:
                 payloads = [row.payload for row in await self._indexed.read_rows([self._queue.row], KEPT)]
         else:
-            view = self._host.view
-            assert view is not None, "a ledger has an owner only under a view"
-            actor = self._jobs.function.actor_class.actor
-            claimed = await self._store.claim(actor, self._queue.row, view.lineage, view.number)
-            payloads = [] if claimed is None else [claimed.payload]
+            payloads = [(await self._transfer.claim(self._queue.row)).payload]
         self._has_queue = any(payloads)
         is_paused_now = any(is_paused(payload, self._store.codec) for payload in payloads)
         if is_paused_now != head.has_old_pause:

@@ -12,12 +12,11 @@ from ringcast.errors import CallError
 from ....actors.job_target import JOB_HANDLER
 from ....discovery.partitions.groups import RUN_QUEUE_GROUP
 from ....discovery.window import THIS_RELEASE, release_of
-from ...durable.access import scan
 from ...durable.outbox.receiver import local_cell
 from ...durable.rows.row_names import row_id
-from ...durable.workflows.run_queue.rules import HOLDERS, TICKETS, QueuedRun
+from ...durable.workflows.run_queue.keeper import QueueItems
+from ...durable.workflows.run_queue.rules import TICKETS, QueuedRun
 from ...transport import rpc
-from ..ledger.records import decode
 from .row_transfer import ROWS_AT_ONCE
 
 if TYPE_CHECKING:
@@ -36,28 +35,18 @@ class OldJobQueue:
     def __init__(self, host: Host, store: NodeStore, function: str) -> None:
         """`function` is the stored name."""
         self.row = old_queue_row(function)
+        self.items = QueueItems(store, self.row)
         self._host = host
         self._store = store
         self._function = function
         self._key = function, JOB_HANDLER
 
-    async def holders(self) -> list[QueuedRun]:
-        """Return the entries that have a slot."""
-        pages = scan.items(self._store, self.row, HOLDERS)
-        return [QueuedRun.of(decode(value)) async for page in pages for _, value in page]
-
     async def pages(self) -> AsyncIterator[list[QueuedRun]]:
         """Yield the entries in the order of their arrival. Each page also has those that have got a slot by then."""
-        after = TICKETS
-        while True:
-            items = await self._store.items(self.row, after, ROWS_AT_ONCE)
-            page = [item for item in items if item[0].startswith(TICKETS)]
-            keys = [key.decode() for _, key in page]
-            found = await self._store.find_items(self.row, keys) if keys else {}
-            yield sorted({*await self.holders(), *(QueuedRun.of(decode(value)) for value in found.values())})
-            if len(page) < ROWS_AT_ONCE:
-                return
-            after = page[-1][0]
+        after = None
+        while after != TICKETS:
+            waiting, after = await self.items.waiting(after or TICKETS, ROWS_AT_ONCE)
+            yield sorted({*await self.items.holders(), *waiting})
 
     @property
     def _owner(self) -> str:

@@ -12,10 +12,9 @@ from typing import Any, cast
 from ringcast.errors import MAYBE_EXECUTED, RunCancelled, StaleActivation, VersionConflict
 from ringcast.legacy.job_rows import OldJob, OldJobRow
 
-from ....actors.actor import Actor
 from ....actors.job_target import KEYED_PREFIX, SCHEDULE
-from ....actors.ref import ActorRef, unpickle_ref
-from ...codec.codec import Codec
+from ...durable.access import scan
+from ...durable.enqueue.uncommitted import codec_without_node
 from ...durable.indexes.entries import index_id
 from ...durable.outbox.message import OutboxMessage, channel_id_of
 from ...durable.rows.receipt_cache import encode_receipt
@@ -53,14 +52,7 @@ class OldRows:
 
     def __init__(self, store: RemovingStore) -> None:
         self._store = store
-        self.codec = Codec(
-            allow_pickle=False,
-            ref_type=ActorRef,
-            ref_to_wire=lambda ref: [ref._type_name, ref._key, ref._node],
-            ref_from_wire=lambda parts: unpickle_ref(parts[0], parts[1], parts[2], options=None, cluster=None),
-            actor_type=Actor,
-            is_for_store=True,
-        )
+        self.codec = codec_without_node()
         cancelled = mark_final(RunCancelled("the job was cancelled", certainty=MAYBE_EXECUTED))
         self._cancellation = stored_error(cancelled, OWNER, self.codec, 1 << 20)
 
@@ -72,13 +64,7 @@ class OldRows:
 
     async def items(self, row: str, prefix: str = "") -> dict[str, bytes]:
         """Return the items of a row whose keys extend a prefix."""
-        items: dict[str, bytes] = {}
-        while True:
-            page = await self._store.items(row, next(reversed(items), prefix), _PAGE)
-            own = [item for item in page if item[0].startswith(prefix)]
-            items.update(own)
-            if len(own) < _PAGE:
-                return items
+        return {key: value async for page in scan.items(self._store, row, prefix, _PAGE) for key, value in page}
 
     async def _change(self, row: str, change: _Change) -> None:
         for tries_left in reversed(range(TRIES)):

@@ -68,8 +68,6 @@ class RowTransfer:
         jobs: JobLifecycle,
         admission: OldJobAdmission,
         write: Callable[[], Awaitable[None]],
-        *,
-        has_index: bool,
     ) -> None:
         """`write` saves the ledger's staged changes."""
         self._host = host
@@ -78,7 +76,7 @@ class RowTransfer:
         self._head = jobs.head
         self._admission = admission
         self._write_ledger = write
-        self._index = index_id(jobs.function.stored_name) if has_index else ""
+        self._index = "" if store.index_store_if_any() is None else index_id(jobs.function.stored_name)
 
     async def take(self, rows: Sequence[str]) -> None:
         """Move rows that no other node may use. Raise `RingcastError` if that fails."""
@@ -94,7 +92,7 @@ class RowTransfer:
             head.old_rows.setdefault(row, stamp)
         await self._write_ledger()
 
-        claimed = await all_ended([self._claim(row) for row in rows])
+        claimed = await all_ended([self.claim(row) for row in rows])
         with self._store.failures:
             small = await read_small_ranges(self._store.item_store(), [ItemRange(row, " ", "\x7f") for row in rows])
         contents: list[tuple[_ClaimedRow, dict[str, bytes]]] = []
@@ -120,7 +118,8 @@ class RowTransfer:
         head.new_stamps(self._jobs.now)  # So the next step saves the head.
         return left
 
-    async def _claim(self, row: str) -> _ClaimedRow:
+    async def claim(self, row: str) -> _ClaimedRow:
+        """Claim a row, or raise `RingcastError`."""
         view = self._host.view
         assert view is not None, "a ledger has an owner only under a view"
         claimed = await self._store.claim(self._jobs.function.actor_class.actor, row, view.lineage, view.number)

@@ -11,7 +11,8 @@ from collections.abc import Iterable, Mapping
 
 from ....stores import ItemStore
 from ....stores.item_ranges import ItemRange, read_small_ranges
-from ...rows.row_items import PAGE, decode
+from ...access import scan
+from ...rows.row_items import decode
 from .format import decode_record, extras_in, extras_key, header_key_of, round_of
 from .records import StepRecord, StepStatus
 
@@ -25,7 +26,7 @@ async def waiting_steps(store: ItemStore, row: str, items: list[str]) -> dict[st
     A step is left out of the result if its run has ended, or has continued as new since. One whose record is not saved
     yet, or is damaged, gets None.
     """
-    return _waiting_among(items, await _find_in_row(store, row, _keys_to_read(items)))
+    return _waiting_among(items, await scan.find_items(store, row, _keys_to_read(items)))
 
 
 def _keys_to_read(items: list[str]) -> list[str]:
@@ -43,14 +44,6 @@ def _waiting_among(items: list[str], found: Mapping[str, bytes]) -> dict[str, St
     }
 
 
-async def _find_in_row(store: ItemStore, row: str, keys: list[str]) -> dict[str, bytes]:
-    """Look up any number of items in one row."""
-    found: dict[str, bytes] = {}
-    for start in range(0, len(keys), PAGE):
-        found |= await store.find_items(row, keys[start : start + PAGE])
-    return found
-
-
 async def _find_in_rows(store: ItemStore, keys_by_row: Mapping[str, list[str]]) -> dict[str, dict[str, bytes]]:
     """Look up items in many rows, with shared requests as far as the store allows."""
     ranges = [ItemRange.of_key(row, key) for row, keys in keys_by_row.items() for key in keys]
@@ -62,7 +55,7 @@ async def _find_in_rows(store: ItemStore, keys_by_row: Mapping[str, list[str]]) 
         else:
             found[row].update(items)
     for row, keys in unread.items():
-        found[row] |= await _find_in_row(store, row, keys)
+        found[row] |= await scan.find_items(store, row, keys)
     return found
 
 
