@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, cast
 import msgpack
 
 from ringcast.actors.job_target import JOB_HANDLER, KEYED_PREFIX
-from ringcast.errors import CodecError
+from ringcast.errors import CodecError, WorkerLost
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.durable.outbox.message import OutboxMessage
 from ringcast.runtime.durable.outbox.receipts import is_receipt
@@ -31,6 +31,7 @@ from ringcast.runtime.durable.workflows.history.format import (
     decode_header,
     decode_metadata,
     decode_record,
+    run_id_of,
 )
 from ringcast.runtime.durable.workflows.history.keys import (
     CALL,
@@ -77,6 +78,7 @@ class OldJob(NamedTuple):
         outcome: Its encoded result, or its latest exception.
         pages: Those of its emitted items.
         is_ending: Whether its attempt or a cancellation has decided its status, but nothing has followed from that yet.
+        attempt_began: If an attempt was under way, the stamp of its beginning.
     """
 
     id: str
@@ -85,6 +87,7 @@ class OldJob(NamedTuple):
     outcome: bytes | None = None
     pages: Sequence[bytes] = ()
     is_ending: bool = False
+    attempt_began: int = 0
 
 
 def encoded_parts(packed: bytes) -> list[bytes]:
@@ -113,6 +116,10 @@ def is_paused(queue_payload: bytes | None, codec: Codec) -> bool:
     return state is not None and bool(codec.unpack_stored(state, for_migration=True)[1].get("is_paused"))
 
 
+def _plain_failure(reason: str) -> list[Any]:
+    return [f"{WorkerLost.__module__}:{WorkerLost.__name__}", reason, "", None]
+
+
 class OldJobRow:
     """The contents of one row.
 
@@ -131,7 +138,7 @@ class OldJobRow:
         payload: bytes | None,
         items: Mapping[str, bytes],
         codec: Codec,
-        failure_for: Callable[[str], list[Any]],
+        failure_for: Callable[[str], list[Any]] = _plain_failure,
     ) -> None:
         """`items` must be sorted. `failure_for` makes a stored exception for a job that has failed without any."""
         self.jobs: list[OldJob] = []
@@ -168,6 +175,13 @@ class OldJobRow:
         outbox = self._extents[OUTBOX]._replace(first=0, end=len(self.other_messages))
         head: list[Any] = [{OUTBOX: outbox}, []]
         return with_head(None, encode(head))
+
+    def job_without_payload(self, id: str) -> OldJob | None:
+        """Return the job with a random id, for a reader that has only the items. Their keys tell where it is."""
+        for prefix in {key.removesuffix(id) for key in self._items if run_id_of(key) == id}:
+            for own_id, parts in self._runs_under(prefix):
+                self._add(own_id, parts, self._live)
+        return next((job for job in self.jobs if job.id == id), None)
 
     def _under(self, prefix: str) -> Iterator[tuple[str, bytes]]:
         return ((key, value) for key, value in self._items.items() if key.startswith(prefix))
@@ -227,7 +241,6 @@ class OldJobRow:
         if header.error is not None:
             job.status = FAILED
             job.error = header.error
-            job.stamp = job.times[-1] * 1000 if job.times else job.stamp
             outcome = encode(header.failure or self._failure_for(header.error))
         elif step.status == StepStatus.DONE:
             job.status = DONE
@@ -242,7 +255,10 @@ class OldJobRow:
         elif metadata.entry.startswith(listed_after("blocked", "")):
             job.status = BLOCKED
             job.error = extras.get("blocked_reason") or "its arguments do not fit its handler"
-        return self._finished(job, id, parts[":"], outcome)._replace(is_ending=is_ending)
+        if job.times and (is_ending or header.error is not None):
+            job.stamp = job.times[-1] * 1000
+        attempt_began = step.times[-1] * 1000 if len(step.times) % 2 and not metadata.is_queued else 0
+        return self._finished(job, id, parts[":"], outcome)._replace(is_ending=is_ending, attempt_began=attempt_began)
 
     def _archived(self, id: str, parts: dict[str, bytes]) -> OldJob | None:
         run = ArchivedRun.read(id, parts[""])
@@ -287,6 +303,9 @@ class OldJobRow:
             # A step that was cancelled before its first attempt got one moment as its beginning and its end.
             if step.tries or began != ended:
                 job.add_attempt(began, ended)
+        is_cancelled = step.status in (StepStatus.CANCELLED, StepStatus.ABANDONED)
+        if is_cancelled and len(job.times) > 2 * step.tries:  # That attempt has used no try.
+            job.starts = job.starts_with(job.times[-2] * 1000)
         if any(map(is_receipt, self._items)):
             job.source = ()  # The sender of its message may not have deleted that yet.
         return job

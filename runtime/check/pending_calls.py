@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING, Any
 
 from ...actors.actor import actor_type
 from ...actors.concurrency import group_and_priority
-from ...actors.job_target import on_failure_class, without_job_options
+from ...actors.job_target import without_job_options
 from ...actors.messages import concurrency_of
 from ...actors.signatures import why_not_bound
 from ..codec.call_stamp import stamp_in_call
 from ..durable.outbox.batches import FROM_SQL
 from ..durable.outbox.from_sql import JsonReader, RejectedError, checked_call
 from ..durable.reminders.reminders import KEEP_RUNNING, SUBSCRIPTION
+from ..jobs.job_actor import job_of
 from ..shared.topics.subscriptions import Terms
 from .declared_types import argument_problems
 from .report import CheckProblem, ProblemKind
@@ -69,7 +70,7 @@ def check_message(
         args, kwargs, _ = codec.unpack_stored(message.packed, spare=lambda parts: parts)
         args, kwargs = codec.decoded_for(handler.function, (args, kwargs))
         problems = _check_arguments("an undelivered message to", handler, args, kwargs, stamp_in_call(message.packed))
-        return problems + (check_on_failure(actor_class, args, kwargs) if handler.options.resumable else [])
+        return problems + (check_on_failure(actor_class, args, kwargs) if actor_class.is_job else [])
     except Exception as error:  # whatever the constructor of an argument raises
         cause = f"the arguments of an undelivered message do not fit its handler {handler.name}: {error}"
         return [CheckProblem(ProblemKind.MESSAGE, cause, KEEP_PARAMETERS)]
@@ -77,10 +78,10 @@ def check_message(
 
 def check_on_failure(actor_class: HostedClass, args: tuple[Any, ...], kwargs: dict[str, Any]) -> list[CheckProblem]:
     """Return the problems that the ``on_failure`` job of this class would have with the arguments of a stored job."""
-    cls = on_failure_class(actor_class.actor.cls)
-    if cls is None:
+    on_failure = job_of(actor_class.actor.cls)._on_failure
+    if on_failure is None:
         return []
-    other = actor_type(cls)
+    other = actor_type(on_failure.actor_class)
     try:
         return _check_arguments(f"on_failure={other.name}, in its", other.messages["run"], ("", *args), kwargs)
     except Exception as error:  # whatever a `group_by` makes of them

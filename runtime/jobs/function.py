@@ -28,6 +28,7 @@ from ..durable.workflows.history.records import as_text
 from ..workers.jobs.job_line import device_of
 from .definition import is_delay
 from .failure_log import failure_fields, lines_of_job, log_failed_job
+from .job_actor import job_of
 from .ledger.keys import is_job_id
 from .ledger.records import JobRecord, NewJob, encode
 from .one_attempt import sentry_tags
@@ -38,7 +39,6 @@ if TYPE_CHECKING:
     from ..activation.placement.hosted_classes import HostedClass
     from ..durable.access.node_store import NodeStore
     from ..durable.outbox.message import OutboxMessage
-    from .job_actor import JobActor
 
 DEFAULT_KEEP = 86_400.0
 
@@ -58,7 +58,7 @@ class HostedFunction:
 
     def __init__(self, host: Host, store: NodeStore, actor_class: HostedClass) -> None:
         self.actor_class = actor_class
-        self.job = cast("type[JobActor]", actor_class.actor.cls).__ringcast_job__
+        self.job = job_of(actor_class.actor.cls)
         self.stored_name = stored_name(actor_class.actor)
         self.handler = actor_class.actor.messages[JOB_HANDLER]
         concurrency = concurrency_of(self.handler)

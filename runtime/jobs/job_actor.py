@@ -39,6 +39,11 @@ class JobActor(DurableActor[None]):
 forget_class(JobActor)
 
 
+def job_of(cls: type) -> AnyJob:
+    """Return the function for which a class was generated."""
+    return cast("type[JobActor]", cls).__ringcast_job__
+
+
 def workflow_for(function: Callable[..., Any]) -> Callable[..., Coroutine[Any, Any, Any]]:
     """Return a handler that shows the parameters and type hints of `function`. Callers are checked against it."""
 

@@ -116,17 +116,24 @@ class StoredJobReader:
 
         for name in names:
             if RECORD + id in (items := rows.get(ledger_row(name), {})):
-                return self._in_ledger(name, id, items)
-            items = rows.get(row_id(name, id), {})
-            parcels = (decode(value) for key, value in items.items() if key.startswith(PARCEL))
-            for _, record, call, outcome, *_ in (job for jobs, *_ in parcels for job in jobs if job[0] == id):
-                return self._in_ledger(name, id, {RECORD + id: record, CALL + id: call, OUTCOME + id: outcome})
-            if items:
-                from ringcast.legacy.stored_tasks import task_in_row
-
-                if (job := task_in_row(name, id, items, self._codec)) is not None:
-                    return job
+                record = JobRecord.read(id, items[RECORD + id])
+                _, token = LedgerHead.read(items.get(HEAD)).grants().get(id, ("", 0))
+                call = _joined(items, CALL + id) or record.call
+                return self._described(name, record, call, _joined(items, OUTCOME + id) or record.outcome, token)
+            if (own := rows.get(row_id(name, id))) and (job := self._in_own_row(name, id, own)) is not None:
+                return job
         return self._undelivered(names, id, rows.get(ROW, {}))
+
+    def _in_own_row(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
+        """Return a job that an earlier release has stored. It may be in a parcel, on its way into its ledger."""
+        from ringcast.legacy.job_rows import OldJob, OldJobRow
+
+        parcels = (decode(value) for key, value in items.items() if key.startswith(PARCEL))
+        packed = (OldJob(*job)._replace(attempt_began=0) for jobs, *_ in parcels for job in jobs if job[0] == id)
+        old = next(packed, None) or OldJobRow(id, None, items, self._codec).job_without_payload(id)
+        if old is None:
+            return None
+        return self._described(name, JobRecord.read(id, old.record), old.call, old.outcome, old.attempt_began)
 
     def _undelivered(self, names: Sequence[str], id: str, items: dict[str, bytes]) -> StoredJob | None:
         """Return a job that is still only a message, which is waiting or was refused. None if there is none."""
@@ -140,32 +147,27 @@ class StoredJobReader:
                 return job._replace(status=FAILED, failure=StoredFailure.of(CallError, message.error))
         return None
 
-    def _in_ledger(self, name: str, id: str, items: dict[str, bytes]) -> StoredJob | None:
-        """Decode a job from the items of its ledger. Return None if it has expired."""
-        record = JobRecord.read(id, items[RECORD + id])
-        call = _joined(items, CALL + id) or record.call
+    def _described(
+        self, name: str, record: JobRecord, call: bytes | None, outcome: bytes | None, token: int
+    ) -> StoredJob | None:
+        """Decode a job, or return None if it has expired. A running job has the `token` of its grant."""
         if call is None or record.has_expired(time.time()):
             return None
-        job = StoredJob(name, self._first_part(call), record.status)
-        if grant := LedgerHead.read(items.get(HEAD)).grants().get(id):
-            _, token = grant
-            record.count_start(token)
-            job = job._replace(status="running")
-        if record.starts:
-            attempts, first, last = record.starts
+        job = StoredJob(name, self._first_part(call), "running" if token else record.status)
+        if starts := record.starts_with(token) if token else record.starts:
+            attempts, first, last = starts
             job = job._replace(attempts=attempts, first_began=first / 1e6, last_began=last / 1e6)
         elif record.times:
             job = job._replace(
                 attempts=record.tries, first_began=record.times[0] / 1000, last_began=record.times[-2] / 1000
             )
-        if record.status in ENDED:
+        if job.status in ENDED:
             # A failed job gets a new stamp when a caller takes its error.
             is_stamped_later = record.listed_in is JobList.HANDLED and record.times
             job = job._replace(ended=record.times[-1] / 1000 if is_stamped_later else record.stamp / 1e6)
 
-        outcome = _joined(items, OUTCOME + id) or record.outcome
-        if record.status == CANCELLED:
-            return job._replace(failure=StoredFailure.of(RunCancelled, f"the job {name}[{id}] was cancelled"))
+        if job.status == CANCELLED:
+            return job._replace(failure=StoredFailure.of(RunCancelled, f"the job {name}[{record.id}] was cancelled"))
         if outcome is None:
             return job
         if record.status == DONE:
@@ -179,4 +181,4 @@ class StoredJobReader:
 
 def _joined(items: dict[str, bytes], prefix: str) -> bytes:
     """Return the value whose pieces have keys that begin so. It is empty if there are none."""
-    return b"".join(items[key] or b"" for key in sorted(items) if key.startswith(prefix))
+    return b"".join(items[key] for key in sorted(items) if key.startswith(prefix))

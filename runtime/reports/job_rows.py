@@ -6,11 +6,12 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
-from ...actors.job_target import KEYED_PREFIX, has_slot_per_process
+from ...actors.job_target import JOB_HANDLER, KEYED_PREFIX
 from ...actors.messages import concurrency_of
 from ...discovery.features import JOB_PROCESSES
 from ..activation.placement.class_names import stored_name
 from ..jobs.definition import defined_jobs
+from ..jobs.job_actor import job_of
 from ..workers.jobs.job_line import device_of
 from .shapes import (
     EndedJobsRow,
@@ -25,14 +26,13 @@ if TYPE_CHECKING:
     from ..durable.rows.reminder_table import Reminder
     from ..durable.workflows.run_queue.ended_jobs import RecentJobs
 
-_JOB_HANDLER = "run"
 _JOB_ID = re.compile(rf"'({KEYED_PREFIX})?[0-9a-f]{{32}}'\]")
 """The end of an actor's name whose key is the id of a job."""
 
 
 def job_queues_of(class_names: Iterable[str]) -> list[str]:
     """Return the names of the queues of those classes that are jobs."""
-    return sorted(f"{name}.{_JOB_HANDLER}" for name in class_names if name in defined_jobs)
+    return sorted(f"{name}.{JOB_HANDLER}" for name in class_names if name in defined_jobs)
 
 
 def ended_rows(queues: Iterable[RecentJobs], classes: HostedClasses) -> Iterator[EndedJobsRow]:
@@ -54,17 +54,17 @@ def ended_rows(queues: Iterable[RecentJobs], classes: HostedClasses) -> Iterator
 def _plain_functions(classes: HostedClasses) -> dict[str, HostedClass]:
     """Return the classes of the plain-function jobs that a node has imported, by the names of their queues."""
     return {
-        f"{stored_name(actor_class.actor)}.{_JOB_HANDLER}": actor_class
+        f"{stored_name(actor_class.actor)}.{JOB_HANDLER}": actor_class
         for actor_class in classes.by_name.values()
         if actor_class.is_plain_job
     }
 
 
-def slots_of(classes: HostedClasses, actor_class: HostedClass, handler: str = _JOB_HANDLER) -> int | None:
+def slots_of(classes: HostedClasses, actor_class: HostedClass, handler: str = JOB_HANDLER) -> int | None:
     """Return a handler's limit, if this node knows it. With ``concurrency=None``, that is what the hosts can run."""
     if not actor_class.is_here:
         return None
-    if has_slot_per_process(actor_class.actor.cls):
+    if actor_class.is_job and job_of(actor_class.actor.cls)._has_slot_per_process:
         return _processes_for(classes, actor_class)
     concurrency = concurrency_of(actor_class.message(handler))
     return None if concurrency is None else concurrency.limit
@@ -114,9 +114,9 @@ def refused_rows(messages: list[dict[str, Any]], total: int) -> list[RefusedJobs
         class_name, _, key = message["target"].rpartition("[")
         # The node that delivers an application's messages need not have imported their jobs.
         is_job = class_name in defined_jobs or _JOB_ID.fullmatch(key) is not None
-        if not is_job or message["method"] != _JOB_HANDLER:
+        if not is_job or message["method"] != JOB_HANDLER:
             continue
-        name = f"{class_name}.{_JOB_HANDLER}"
+        name = f"{class_name}.{JOB_HANDLER}"
         if name not in rows:
             error = clipped(message["error"])
             rows[name] = {"name": name, "count": 0, "is_exact": len(messages) >= total, "error": error}

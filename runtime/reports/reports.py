@@ -25,13 +25,14 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import NodeStopped, StoreError, Unreachable
 
 from ...actors.actor import imported_types
-from ...actors.job_target import JOB_HANDLER, has_schedule, is_job_class
+from ...actors.job_target import JOB_HANDLER, is_job_class
 from ...actors.placement import rules_of
 from ...discovery.features import CODE, EVEN_LOADS
 from ...discovery.host_name import host_of
 from ...discovery.partitions.serving_hosts import prefer_serving
 from ...discovery.partitions.weights import USUAL_WEIGHT, weight_of
 from ..activation.placement.class_names import stored_name
+from ..jobs.job_actor import job_of
 from ..routing.node_calls import SYSTEM
 from ..transport import rpc
 from .errors import NoAnswerError, RefusedError
@@ -197,7 +198,9 @@ class Reports:
             await self.jobs.oversight.refresh()
         hosted = [actor for actor in self.store.hosted if actor.run_operations]
         functions = {name: ledger.function.schedule is not None for name, ledger in self.jobs.ledgers.items()}
-        functions |= {actor.name: has_schedule(actor.cls) for actor in hosted if is_job_class(actor.cls)}
+        functions |= {
+            actor.name: job_of(actor.cls)._schedule is not None for actor in hosted if is_job_class(actor.cls)
+        }
         queues = self.durable.run_queue_owners() if with_queues else []
         if with_queues:
             owners = {name: self.jobs.owner_of(self.jobs.oversight.class_of(name)) for name in functions}

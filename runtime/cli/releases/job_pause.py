@@ -2,7 +2,7 @@
 
 The node begins no further job meanwhile, and does everything else as usual. Other nodes take the jobs that wait. Each
 host of an async job takes only its share of the slots, so the worker also stops hosting those that others can run.
- It keeps the rest, so that they can still be enqueued.
+It keeps the rest, so that they can still be enqueued.
 """
 
 from __future__ import annotations

@@ -171,11 +171,14 @@ class JobRecord:
 
     def count_start(self, token: int) -> None:
         """Add the attempt of a grant to `starts`, before that uses a try."""
-        if self.task is None:
-            return
+        if self.task is not None:
+            self.starts = self.starts_with(token)
+
+    def starts_with(self, token: int) -> tuple[int, int, int]:
+        """Return `starts` with one more attempt."""
         # A job that was imported with attempts has only their times.
         count, first, *_ = self.starts or (self.tries, self.times[0] * 1000 if self.tries and self.times else token)
-        self.starts = count + 1, first, token
+        return count + 1, first, token
 
 
 _stored_fields = attrgetter(*(field.name for field in fields(JobRecord)[1:]))

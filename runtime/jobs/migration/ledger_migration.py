@@ -270,7 +270,7 @@ class LedgerMigration:
         if function.per_group is not None and self._indexed is not None:
             for row in await self._indexed.read_rows([row_id(self._name, key)], KEPT):
                 items = {key: value async for page in scan.items(self._store, row.id, "p") for key, value in page}
-                for old in OldJobRow(key, row.payload, items, self._store.codec, lambda why: ["", why]).jobs:
+                for old in OldJobRow(key, row.payload, items, self._store.codec).jobs:
                     function.describe_new(job, NewJob(old.id, old.call or b""), 0.0)
         return job.group
 

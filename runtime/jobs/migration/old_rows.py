@@ -83,7 +83,7 @@ class OldRows:
 
     def _read(self, row: str, payload: bytes | None, items: dict[str, bytes]) -> OldJobRow:
         _, key = actor_of_row(row) or ("", row)
-        return OldJobRow(key, payload, items, self.codec, lambda why: ["", why, "", None])
+        return OldJobRow(key, payload, items, self.codec)
 
     # ---- jobs ----
 
