@@ -40,6 +40,7 @@ from ..durable.workflows.handles.cancelling import parse_request
 from ..durable.workflows.handles.lookup import MEMBER, key_prefix_of
 from ..durable.workflows.history.keys import FOR_HTTP_USER, bare_key
 from ..durable.workflows.lifecycle.parent_parking import PARK_AFTER
+from ..durable.workflows.lifecycle.waiting_callers import is_connected
 from .address_streams import follow_items, outcome_items, result_items
 from .definition import is_delay
 from .found_job import FoundJob, JobFinder
@@ -200,7 +201,7 @@ class JobAddressCell(Cell):
             if job.status not in ENDED:
                 async with timeout:
                     job = await self._wait_for_end(finder, ask, job)
-            result = await finder.result_of(job)
+            result = await finder.result_of(job, is_heard=is_connected(ask))
         except TimeoutError as error:
             if not timeout.expired():
                 ask.reply_to.fail(ask.number, error)
@@ -218,7 +219,7 @@ class JobAddressCell(Cell):
 
     async def _wait_for_end(self, finder: JobFinder, ask: Envelope, job: FoundJob) -> FoundJob:
         while job.status not in ENDED:
-            later = await finder.watch(job, hears=True)
+            later = await finder.watch(job, hears=is_connected(ask))
             if later is None:
                 raise self._dropped(ask)
             job = later

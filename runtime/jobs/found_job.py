@@ -183,12 +183,12 @@ class JobFinder:
         except CodecError as error:
             return None, mark_final(error)
 
-    async def result_of(self, job: FoundJob) -> Any:
-        """Return the result of a job that has ended, or raise its exception, which counts as handling a failure."""
+    async def result_of(self, job: FoundJob, *, is_heard: bool = True) -> Any:
+        """Return the result of a job that has ended, or raise its exception. A failure that `is_heard` is handled."""
         result, error = await self.outcome_of(job)
         if error is None:
             return result
-        if job.record.due is None:
+        if is_heard and job.record.due is None:
             await self.change(job, "handled")
         try:
             raise error

@@ -102,13 +102,7 @@ class WaitingCallers:
 
     def would_hear(self, run: WorkflowRun) -> bool:
         """Return whether an answer would reach somebody now: a caller waits for the run, and its connection is up."""
-        for envelope in self.waiting(run):
-            for reply_to, _ in callers_of(envelope):
-                # A client's reply target wraps the connection over which its call has come.
-                link = reply_to.inner if isinstance(reply_to, ClientReplyTarget) else reply_to
-                if getattr(link, "is_up", True):  # A caller on this node has no connection that could be down.
-                    return True
-        return False
+        return any(map(is_connected, self.waiting(run)))
 
     def _is_waiting(self, envelope: Envelope) -> bool:
         """Return whether an ask has time left, and the node of at least one of its callers is still a member."""
@@ -138,6 +132,13 @@ class WaitingCallers:
             place = f"running on node {self._cell.host.node_id}, where its run goes on"
             reply_to.fail(number, timed_out(self._cell, envelope.message, MAYBE_EXECUTED, place))
         return True
+
+
+def is_connected(ask: Envelope) -> bool:
+    """Return whether the connection to any caller of an ask is up. One on this node has none that could be down."""
+    # A client's reply target wraps the connection over which its call has come.
+    links = (one.inner if isinstance(one, ClientReplyTarget) else one for one, _ in callers_of(ask))
+    return any(getattr(link, "is_up", True) for link in links)
 
 
 def _has_key_of_program(reply_to: ReplyTarget) -> bool:

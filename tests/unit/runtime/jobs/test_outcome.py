@@ -23,9 +23,11 @@ from ringcast import (
     handler,
     job,
     start,
+    using,
 )
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT
 from ringcast.testing import cluster, simulated
+from tests.simulation.jobs.operating import queue_node
 
 # A handle takes most of these as a reason to ask again, unless they are the job's own.
 ERRORS: dict[str, Any] = {
@@ -94,6 +96,30 @@ async def test_only_result_handles_a_failure() -> None:
         assert (status, type(error)) == ("failed", UnknownRun)
         await asyncio.sleep(70)
         assert await run.outcome() == (None, None)
+
+
+@pytest.mark.parametrize("way", ["ask", "result"])
+@pytest.mark.parametrize("end", ["killed", "cancelled"])
+@simulated
+async def test_a_failure_waits_for_an_operator_if_its_caller_is_gone(way: str, end: str) -> None:
+    async with cluster(3, hosts=[__name__]) as c:
+        ref = c.ref(export.actor_class, "0123456789abcdef" * 2)
+        caller = next(node for node in c.running if node not in (c.owner(ref), queue_node(c, export)))
+
+        async def wait(node: Node) -> None:
+            run = using(node.ref(export.actor_class, "0123456789abcdef" * 2), timeout=600).run
+            await (run("ValueError", 40) if way == "ask" else (await start(run, "ValueError", 40)).result())
+
+        waiting = asyncio.ensure_future(caller.run(wait))
+        await asyncio.sleep(1)
+        if end == "killed":
+            await c.kill(caller)
+        waiting.cancel()
+        await asyncio.gather(waiting, return_exceptions=True)
+        await asyncio.sleep(200)
+        found = await c.running[0].run(lambda node: node.job_handle(export, "0123456789abcdef" * 2).status())
+        assert found == "failed"
+        assert [entry.event for entry in c.sim.log if entry.level == "error"] == ["a run is put aside"]
 
 
 @simulated
