@@ -1,13 +1,16 @@
 """`batched`: turns a call that takes a list into a function of one item.
 
-Items gather only while the allowed number of calls is running, so an idle service adds no delay, and batches grow with
-the load. A batch belongs to none of its callers: it runs in a task of its own, in an empty context.
+Items gather only while nobody is free to run them, so an idle service adds no delay, and batches grow with the load. A
+batch that is not full would only wait in a mailbox, where no further item could join it. A full one is sent ahead.
+
+A batch belongs to none of its callers: it runs in a task of its own, in an empty context.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextvars
+import math
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from functools import partial
@@ -15,7 +18,9 @@ from typing import Any
 
 from ringcast.errors import NOT_SENT, ConfigError, MailboxFull
 
+from .ref import working_actors
 from .turn import holding_back, refuse_between_steps
+from .verbs import message_parts
 
 
 def batched[T, R](
@@ -28,14 +33,16 @@ def batched[T, R](
         embed = batched(pool.embed)  # `pool.embed` takes a list of texts, and returns a vector for each
         vector = await embed("green tea")
 
-    It never waits in order to fill a batch. If `call` raises, every caller in that batch gets the exception. A caller
+    It never waits in order to fill a batch. If `call` is a method of an actor's or a pool's ref, a batch stays open
+    until it is full or an actor is free. If `call` raises, every caller in that batch gets the exception. A caller
     that is cancelled is left out, unless its batch has begun. A batch inherits neither the deadline nor the context
     variables of any caller, so use `asyncio.timeout` to limit the wait. Items are not copied while they wait.
 
     Args:
         call: Takes a list of items, and returns one result for each, in the same order.
         size: The maximum number of items in a batch.
-        concurrency: The maximum number of batches that run at once. For a pool, use at least its number of actors.
+        concurrency: The maximum number of unanswered batches. For a pool, use at least its number of actors. If `call`
+            is your own function around one model, use 1.
         max_waiting: The number of items that may wait behind those batches. Further calls raise `MailboxFull`.
 
     Raises:
@@ -47,6 +54,8 @@ def batched[T, R](
         if type(value) is not int or value < 1:
             raise ConfigError(f"batched({option}={value!r:.100}): it takes a whole number, at least 1")
 
+    takers = _takers_of(call)
+
     # A function at module level may serve several event loops. Each has an entry only while it has work.
     batchers: dict[asyncio.AbstractEventLoop, _Batcher[T, R]] = {}
 
@@ -57,10 +66,21 @@ def batched[T, R](
             await shared_commit.earlier_saved()
         loop = asyncio.get_running_loop()
         if loop not in batchers:
-            batchers[loop] = _Batcher(call, size, concurrency, max_waiting, on_idle=partial(batchers.pop, loop))
+            batchers[loop] = _Batcher(call, takers, size, concurrency, max_waiting, on_idle=partial(batchers.pop, loop))
         return await batchers[loop].submit(item)
 
     return call_with_item
+
+
+def _takers_of(call: object) -> Callable[[], float]:
+    """Return a function that says how many calls of `call` can run at once; infinitely many if that is not known."""
+    try:
+        ref, message = message_parts(call, "batched")
+    except TypeError:
+        return lambda: math.inf
+    if not message.may_begin or message.options.read_only or message.options.reentrant:  # several may run at once
+        return lambda: math.inf
+    return partial(working_actors, ref)
 
 
 class _Batcher[T, R]:
@@ -69,6 +89,7 @@ class _Batcher[T, R]:
     def __init__(
         self,
         call: Callable[[list[T]], Awaitable[Iterable[R]]],
+        takers: Callable[[], float],
         size: int,
         concurrency: int,
         max_waiting: int,
@@ -76,6 +97,7 @@ class _Batcher[T, R]:
     ) -> None:
         self._call = call
         self._name: str = getattr(call, "__qualname__", type(call).__name__)
+        self._takers = takers
         self._size = size
         self._concurrency = concurrency
         self._max_waiting = max_waiting
@@ -106,8 +128,11 @@ class _Batcher[T, R]:
             del result  # its exception refers to this frame, and the cycle would keep a failed batch's memory
 
     def _add_task_if_needed(self) -> None:
-        about_to_be_taken = (len(self._tasks) - len(self._begun)) * self._size
-        if len(self._waiting) > about_to_be_taken and len(self._tasks) < self._concurrency:
+        batches = len(self._tasks)
+        items_left = len(self._waiting) - (batches - len(self._begun)) * self._size
+        if items_left <= 0 or batches >= self._concurrency:
+            return
+        if not batches or items_left >= self._size or batches < self._takers():
             # From an empty context, or the task would belong to the calling actor, and end with it.
             contextvars.Context().run(self._add_task)
 

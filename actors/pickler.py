@@ -11,13 +11,13 @@ Import this module lazily: cloudpickle is slow to import.
 from __future__ import annotations
 
 import functools
+import importlib
 import io
 import operator
 import pickle
 import sys
 from annotationlib import Format, ForwardRef, get_annotations
-from collections.abc import Callable
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, cast
 
 import cloudpickle
@@ -25,7 +25,8 @@ import cloudpickle
 from ringcast.interpreter.lazy_imports import new_placeholder, target_of
 from ringcast.legacy.class_paths import FORMER_MODULES
 
-from .naming import import_class, released_name
+from .naming import StandInType, import_class, released_name, wire_name
+from .pickled_call import PickledCall
 
 
 def _with_string_annotations(function: FunctionType) -> FunctionType:
@@ -37,13 +38,28 @@ def _with_string_annotations(function: FunctionType) -> FunctionType:
     return copy
 
 
+def _imported_name(value: object) -> str | None:
+    """Return the name under which a module is imported, or None for any other value.
+
+    cloudpickle knows only modules of the exact type. Libraries use subclasses, as for ``torch.backends.cudnn``.
+    """
+    if not issubclass(type(value), ModuleType):
+        return None
+    name = object.__getattribute__(value, "__dict__").get("__name__")  # without waking one that loads lazily
+    return name if type(name) is str and sys.modules.get(name) is value else None
+
+
 class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles functions and classes by value if other processes cannot import them."""
 
     def reducer_override(self, obj: object) -> Any:
-        """Reduce `obj` as cloudpickle does, except for moved classes, lazy imports and unresolved annotations."""
+        """Reduce as cloudpickle does, except for moved classes, modules, lazy imports and unresolved annotations."""
         if isinstance(obj, type) and (name := released_name(obj)):
             return import_class, (name,)  # every release has this function, and resolves this name
+        if type(obj) is StandInType:
+            return import_class, (wire_name(obj),)
+        if type(obj) is not ModuleType and (name := _imported_name(obj)):
+            return importlib.import_module, (name,)
         if isinstance(obj, FunctionType) and obj.__module__ in FORMER_MODULES:
             return NotImplemented  # by name; cloudpickle would send it by value unless that module is imported
         reduce = cast("Any", super()).reducer_override
@@ -79,7 +95,7 @@ def _with_struct_fields(cls: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     body = {**body, "__annotations__": dict.fromkeys(fields, Any)}
     for field, default in zip(reversed(fields), reversed(cls.__struct_defaults__), strict=False):
         if default.__class__ is msgspec._core.Factory:
-            body[field] = _Call(functools.partial(msgspec.field, default_factory=default.factory))
+            body[field] = PickledCall(functools.partial(msgspec.field, default_factory=default.factory))
         elif default is not msgspec.NODEFAULT:
             body[field] = default
     if "__post_init__" in attributes:  # looked up at creation, when the method, which may use the class, cannot exist
@@ -89,16 +105,6 @@ def _with_struct_fields(cls: Any, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     options["kw_only"] = len(cls.__match_args__) < len(fields)
     kept = {key: it for key, it in attributes.items() if key not in fields and not key.startswith("__msgspec")}
     return make, (functools.partial(metaclass, **options), name, bases, body, *tracking), (kept, slots), *rest
-
-
-class _Call:
-    """Unpickles as the result of a call."""
-
-    def __init__(self, function: Callable[[], object]) -> None:
-        self._function = function
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        return self._function, ()
 
 
 def dumps(value: object) -> bytes:

@@ -47,6 +47,12 @@ def resolved(placeholder: object) -> object:
     return cast("Any", placeholder).resolve()
 
 
+def is_lazily_imported(package: str) -> bool:
+    """Return whether a ``lazy import`` has named a top-level package, or a module in it."""
+    lazy: set[str] = getattr(sys, "lazy_modules", set[str]()).copy()
+    return any(module.partition(".")[0] == package for module in lazy)
+
+
 def submodules_within_reach(package: str, names: Collection[str], *, with_imported: bool) -> list[str]:
     """Return the modules below a package that code with these `names` can reach: the lazy ones, or all.
 

@@ -48,7 +48,8 @@ def doctor(options: QueryOptions, nodes: tuple[str, ...], seconds: float, only: 
 
     Tests multicast on the cluster's network interfaces, listens for announcements, and checks every discovered or
     specified node over TCP and UDP. Reports the split-brain policy in effect and the failures that the cluster would
-    survive, and suggests a fix for each problem. Exits with code 1 if there is a problem.
+    survive, checks that declared GPUs exist, and suggests a fix for each problem. Exits with code 1 if there is a
+    problem.
     """
     trust = replace(options, node=nodes[0] if nodes else None).trust_in_use()
     in_use = only or addresses_in_use(variable("RINGCAST_LISTEN"), nodes, has_secret=trust.is_named)

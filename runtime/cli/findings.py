@@ -279,6 +279,7 @@ def about_node(
     yield from _about_clock(about, what.skew)
     yield from _about_cpu_limit(about, status["stats"])
     yield from _about_preloading(about, status["preload_refusal"])
+    yield from _about_gpus(about, what.absent_gpus)
     yield from _about_keys(trust, about, status["secret"])
     yield from _about_versions(about, status["versions"])
     yield from _about_address(about, address, status)
@@ -328,6 +329,16 @@ def _about_preloading(about: str, refusal: str | None) -> Iterator[Finding]:
     if refusal:
         todo = "start threads and open connections in job_initializer or on first use, and restart the node"
         yield Finding(Level.WARNING, about, f"preload_jobs has no effect, because {refusal}", todo)
+
+
+def _about_gpus(about: str, absent: Sequence[str]) -> Iterator[Finding]:
+    if absent:
+        yield Finding(
+            Level.PROBLEM,
+            about,
+            f"it declares {', '.join(absent)}, which its machine does not have, so work there fails or uses the CPU",
+            "declare only what `nvidia-smi -L` lists there; check the driver, and that a container is given the GPU",
+        )
 
 
 def _about_keys(trust: Trust, about: str, secret: Mapping[str, object]) -> Iterator[Finding]:

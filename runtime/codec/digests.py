@@ -25,7 +25,9 @@ _ExtType = _msgpack.ExtType
 _packb = _msgpack.packb
 
 _CANONICAL = frozenset({type(None), bool, int, str, bytes})
-_OPAQUE = frozenset({Code.UUID, Code.DATE, Code.TIMEDELTA, Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SCALAR})
+_OPAQUE = frozenset(
+    {Code.UUID, Code.DATE, Code.TIMEDELTA, Code.BYTEARRAY, Code.MEMORYVIEW, Code.NDARRAY, Code.SCALAR, Code.TENSOR}
+)
 
 
 class Digest(bytes):

@@ -63,15 +63,16 @@ class EditedError:
         return put_together_error, (type(self.error), self.content())
 
 
-def take_apart_error(name: str, has_tracebacks: bool) -> TakeApart:
+def take_apart_error(name: str, has_tracebacks: bool, lineage: dict[str, list[str]]) -> TakeApart:
     """Return an encoder for the exceptions of the class `name`, which also takes their `EditedError`.
 
-    If `has_tracebacks` is false, the encoder strips remote tracebacks and causes.
+    If `has_tracebacks` is false, the encoder strips remote tracebacks and causes. For `lineage`, see `stand_in_errors`.
     """
+    extras = [{"lineage": lineage}] if name in lineage else []
 
     def parts(error: BaseException | EditedError) -> list[object]:
         content = error.content() if isinstance(error, EditedError) else content_of_error(error)
-        return [name, content if has_tracebacks else _without_traceback(content)]
+        return [name, content if has_tracebacks else _without_traceback(content), *extras]
 
     return Code.EXCEPTION, parts
 

@@ -33,6 +33,8 @@ from .error_parts import reduce_error
 from .explain import ACTOR_REFUSED
 from .local_objects import WithOwnLocks, is_unused_lock, local_reason
 from .scripts import Selection, adopted, definition_of, script_class, script_name
+from .tensors import TensorReducer
+from .tensors import load_tensor as load_tensor  # pickles look it up here
 
 _BUILT_WITH_ARGUMENTS = (str, bytes, int, float, tuple, frozenset)
 """Types whose subclasses often have a constructor that does not accept what pickle passes to it."""
@@ -143,6 +145,7 @@ def _pickler_class() -> Callable[..., Any]:
             self._refused = () if actor_type is None else (actor_type,)
             self._defines = defines
             self._checked: set[type] = set()
+            self._tensors = TensorReducer()
 
         def persistent_id(self, obj: object) -> tuple[object, object] | None:
             if isinstance(obj, type):
@@ -161,7 +164,7 @@ def _pickler_class() -> Callable[..., Any]:
                 _check_constructor(obj)
             if isinstance(obj, BaseException):
                 return reduce_error(obj)
-            return super().reducer_override(obj)
+            return self._tensors.reduce(obj) or super().reducer_override(obj)
 
     return Pickler
 

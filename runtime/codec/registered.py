@@ -10,6 +10,7 @@ from ringcast.errors import CodecError
 from ...actors.named import definition
 from ...actors.naming import NAME_MAX
 from .extensions import OF_TYPE
+from .tensors import RECIPE_NAME, load_recipe_tensor
 
 _NATIVE = frozenset({*OF_TYPE, type(None), bool, float, bytes, bytearray, memoryview, list, dict})
 
@@ -21,6 +22,11 @@ class Registration(NamedTuple):
     name: str
     dump: Callable[[Any], Any]
     load: Callable[[Any], Any]
+
+    def reduce(self, value: object) -> tuple[Any, ...]:
+        """Return the pickle reduction of `value`. It has `load` itself, because workers do not run the script."""
+        _, dumped = self.parts(value)
+        return self.load, (dumped,)
 
     def parts(self, value: object) -> list[object]:
         """Return the parts of the extension for `value`."""
@@ -76,6 +82,8 @@ def put_together_registered(parts: list[Any]) -> object:
     """Rebuild a value from the result of `Registration.parts`."""
     name, dumped = parts
     found = _by_name.get(name)
+    if found is None and name == RECIPE_NAME:
+        return load_recipe_tensor(dumped)
     if found is None:
         raise CodecError(
             f"a value of type {name!r:.300} was received, but is not known here: call "

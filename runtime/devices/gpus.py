@@ -6,7 +6,7 @@ them it may use. They never renumber them, because all nodes of a machine count 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from ringcast._device_needs import GPU, id_of, kind_of
 from ringcast.errors import ConfigError
@@ -33,6 +33,12 @@ def require_visible(devices: Iterable[str], environment: Mapping[str, str]) -> N
                 f"was not given. Declare the ids of that variable, as in RINGCAST_DEVICES="
                 f"{','.join(f'gpu:{id}' for id in visible)}, or unset it"
             )
+
+
+def absent_gpus(devices: Iterable[str], installed: Collection[str]) -> list[str]:
+    """Return the declared GPUs whose ids are not among the machine's numbers and UUIDs."""
+    gpus = (device for device in devices if kind_of(device) == GPU)
+    return [gpu for gpu in gpus if not any(_is_same_gpu(id_of(gpu), other) for other in installed)]
 
 
 def _is_same_gpu(one: str, other: str) -> bool:

@@ -22,6 +22,7 @@ from ringcast.errors import CallError, CallTimeout, CodecError
 from ..activation.context.activation_context import caller_of
 from ..activation.lifecycle.ending import CANCEL_TIMEOUT
 from ..activation.turns.carry import names_of
+from ..codec.deferred_imports import with_imports_in_thread
 from ..workers.dedicated.links import ProcessLinks, RunningCall
 from ..workers.dedicated.process import DedicatedProcess
 from ..workers.dedicated.requests import PackedCall, Reply, reason_of
@@ -110,19 +111,19 @@ class ActorProcess(LinkedProcess):
                 reply, cancellation = await self._receive(limit)
                 is_open = reply[0] == protocol.ITEM
                 if not is_open:
-                    self._outcome(reply, cancellation)
+                    await self._outcome(reply, cancellation)
                     return
                 if cancellation is not None:
                     self.process.discard(reply[1])
                     raise cancellation
-                yield self._outcome(reply, None)
+                yield await self._outcome(reply, None)
                 is_open = False
                 self._continue_stream(name, is_wanted=True)
         finally:
             try:
                 if is_open and not self.process.is_ending:
                     self._continue_stream(name, is_wanted=False)
-                    self._outcome(*await self._receive(limit))
+                    await self._outcome(*await self._receive(limit))
             finally:
                 self._finish()
 
@@ -157,7 +158,7 @@ class ActorProcess(LinkedProcess):
         """Run a request that has one reply. `limit` is the timeout of its handler."""
         await self._begin(name, kind, call, *fields)
         try:
-            return self._outcome(*await self._receive(limit))
+            return await self._outcome(*await self._receive(limit))
         finally:
             self._finish()
 
@@ -212,14 +213,14 @@ class ActorProcess(LinkedProcess):
         failure = self._error()
         raise failure if cancellation is None or isinstance(failure, CallTimeout) else cancellation
 
-    def _outcome(self, reply: Reply, cancellation: asyncio.CancelledError | None) -> Any:
+    async def _outcome(self, reply: Reply, cancellation: asyncio.CancelledError | None) -> Any:
         """Return the value in a reply, or raise what the handler has raised."""
         kind, payload = reply
         if kind == protocol.RETURNED or kind == protocol.ITEM:
-            return self.process.packer.take(payload)
+            return await self.process.packer.take_off_loop(payload)
         if kind == protocol.CANCELLED:
             raise cancellation or asyncio.CancelledError
-        error = self.process.packer.load_error(payload)
+        error = await with_imports_in_thread(self.process.packer.load_error, payload)
         if kind == protocol.EXITED:
             raise error.__cause__ if isinstance(error.__cause__, SystemExit) else SystemExit(str(error))
         try:

@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, cast
 
 from ...actors.messages import Message
-from ...actors.ref import ActorRef
+from ...actors.ref import ActorRef, working_actors
 from ...actors.run_handle import RunHandle
 from ...actors.verbs import tell
 from ..clients.client import Client
@@ -75,6 +75,10 @@ class ForwardingCaller:
 
         end: Callable[[], None] = await self.do(watch)
         return lambda: _later(self._process.app, end)
+
+    def working_actors(self, ref: ActorRef) -> int:
+        """See `ref.working_actors`."""
+        return working_actors(self.own(ref))
 
     # ---- forwarding ----------------------------------------------------------------------------------
 

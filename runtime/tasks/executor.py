@@ -14,9 +14,10 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 from ringcast.interpreter.event_loop import running_loop
 
+from ..codec.deferred_imports import NotImported
 from ..workers.kept import Kept
 from .dispatch.blocking_map import BlockingMap
-from .dispatch.dispatcher import Dispatcher, refuse_on_loop
+from .dispatch.dispatcher import Dispatcher, load_in_callback, refuse_on_loop, retry_after_import
 from .dispatch.groups import Workers, make_group
 from .scheduling.records import Failed, Span, TaskOptions
 
@@ -76,11 +77,16 @@ class TaskFuture[R](concurrent.futures.Future[R]):
         """See `OutcomeReceiver`."""
         (outcome,) = outcomes
         if self.begin():
-            self._may_run = False
+            dispatcher = self._executor._dispatcher
             try:
-                value = outcome if type(outcome) is Failed else self._executor._dispatcher.packing.load(outcome)
+                is_failed = type(outcome) is Failed
+                value = outcome if is_failed else load_in_callback(dispatcher, dispatcher.packing.load, outcome)
+            except NotImported as missing:
+                retry_after_import(dispatcher, missing.module, lambda: self.deliver(index, outcomes, size))
+                return
             except BaseException as error:  # loading runs the application's code, and the future must still end
                 value = Failed(error)
+            self._may_run = False
             try:
                 if isinstance(value, Failed):
                     self._fail(value.error)

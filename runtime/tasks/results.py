@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import AsyncIterable, Generator, Iterable
 from typing import Any, Self, cast
 
+from ..codec.deferred_imports import with_imports_in_thread
 from .dispatch.dispatcher import Dispatcher
 from .dispatch.mapping import MapRun, length_of
 from .dispatch.progress import Progress
@@ -108,7 +109,7 @@ class Results[R]:
         """Wait for more results, and return False if there are none left."""
         run = self._run
         while not self._taken:
-            if (taken := run.take()) is not None:
+            if (taken := await with_imports_in_thread(run.take)) is not None:
                 self._taken += taken[0]
                 self._has_failures = taken[1]
             elif run.is_finished:

@@ -29,6 +29,7 @@ from ringcast.system.child import in_background
 from ringcast.system.processes import Parent, renew_sigterm_guard
 from ringcast.system.standard_streams import StandardStreams, flush_streams, keep_streams_open
 
+from .application.child_processes import pass_code_to_children
 from .application.importer import Importer, SentLoader
 from .application.sources import survey
 from .execution import (
@@ -190,6 +191,7 @@ class WorkerMain:
         sys.argv = setup.argv
         self._is_on_device = setup.is_on_device
         multiprocessing.current_process().authkey = setup.authkey
+        pass_code_to_children(self._importer)
 
         self._packer = Packer(setup.node, Files(setup.folders), detached_ref)
         self._packer.scripts = self._scripts

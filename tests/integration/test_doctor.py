@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from ringcast import Node, Seeds, Zeroconf
+from ringcast.runtime.cli.findings import Level, about_node
 from ringcast.runtime.cli.network_interfaces import interfaces, multicast_fails
 from ringcast.runtime.cli.probes import DatagramResult, Examined, ProbeFailure, examine, try_datagrams
 from ringcast.runtime.clients.announcements import Announced, announcements
@@ -23,6 +24,7 @@ from ringcast.security.material import FromSecret
 from ringcast.security.private import create_private
 from ringcast.security.secret import Key, Secret, new_key
 from ringcast.security.trust import Trust
+from ringcast.system.installed_gpus import installed_gpus
 from tests import servers
 from tests.integration.shops import LIMIT, Shop
 
@@ -60,6 +62,16 @@ async def test_a_healthy_node_passes(node: Node) -> None:
     assert found.status["id"] == node.id
     assert abs(found.skew) < 1.0
     assert await try_datagrams(trust(node), node.address, found.status, 5.0) == DatagramResult(there=True, back=True)
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(installed_gpus() is None, reason="this machine cannot list its GPUs")
+async def test_a_declared_gpu_that_does_not_exist_is_a_problem() -> None:
+    devices = {"gpu:99": 1, "camera:door": 1}
+    async with Node(cluster=f"doctor-{uuid.uuid4().hex}", discovery=[], secret=secret(OLD), devices=devices) as node:
+        examined = await examine(trust(node), node.address, 30.0)
+        [problem] = [one for one in about_node(trust(node), node.address, examined, None) if one.level is Level.PROBLEM]
+    assert "it declares gpu:99, which its machine does not have" in problem.found
 
 
 @pytest.mark.parametrize("ahead", [5.0, -5.0, 5000.0])

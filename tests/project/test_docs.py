@@ -43,7 +43,6 @@ FOLDER_PAGES = sorted(
 LIMIT = 60.0
 SERVED_ELSEWHERE = {
     "blocking-code": ["sensors.py"],
-    "devices": ["tensors.py"],
     "django": ["shop/progress.py"],
     "lan": ["catalog.py"],
     "production": ["web.py"],
@@ -51,7 +50,7 @@ SERVED_ELSEWHERE = {
     "streams": ["kafka_log.py"],
     "tutorial": ["labels.py"],
 }
-"""The programs that need a web server, PyTorch, a LAN or a broker, by their page. Tests in integration/ run them."""
+"""The programs that need a web server, a LAN or a broker, by their page. Tests in integration/ run them."""
 SILENT = {
     "agents": ["ag_ui_route.py", "support.py"],
     "jobs": ["tenants.py"],

@@ -8,6 +8,7 @@ from typing import Any, Protocol
 
 from ringcast.interpreter.event_loop import running_loop
 
+from ...codec.deferred_imports import import_in_thread, without_imports
 from ...workers.kept import Kept
 from ...workers.payloads import Classes, Payload
 from ..scheduling.records import Group, OutcomeReceiver, Routine, Span, TaskOptions
@@ -97,6 +98,24 @@ class Dispatcher(Protocol):
 
     def disband(self, group: Group) -> None:
         """End the workers that are kept for a group."""
+
+
+def load_in_callback[T](dispatcher: Dispatcher, load: Callable[[Any], T], payload: Payload) -> T:
+    """Return ``load(payload)``, or raise `NotImported` if there is time for `retry_after_import`."""
+    return without_imports(load, payload) if dispatcher.stopped is None else load(payload)
+
+
+def retry_after_import(dispatcher: Dispatcher, module: str, retry: Callable[[], None]) -> None:
+    """Call `retry` once a thread has imported a module, or when the dispatcher stops, as its loop may then end."""
+
+    def retry_if_due(_: object = None) -> None:
+        if retry_if_due in dispatcher.listeners and (imported.done() or dispatcher.stopped is not None):
+            del dispatcher.listeners[retry_if_due]
+            retry()
+
+    dispatcher.listeners[retry_if_due] = None
+    imported = import_in_thread(module)
+    imported.add_done_callback(retry_if_due)
 
 
 def refuse_on_loop(dispatcher: Dispatcher, what: str, instead: str) -> None:

@@ -13,6 +13,7 @@ from typing import Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CodecError, NodeStopped
 
+from ...codec.deferred_imports import NotImported
 from ...workers.payloads import CHUNK_BYTES, NUMBERS, PAYLOAD_BYTES, Classes
 from ..scheduling.records import Failed, Routine, Span
 from .dispatcher import Dispatcher
@@ -178,25 +179,33 @@ class MapRun:
             index, outcomes, size = self._ready.popleft()
         except IndexError:
             return None
+        are_numbers = NUMBERS.issuperset(map(type, outcomes))
+        try:
+            results = outcomes.copy() if are_numbers else list(map(self._load, outcomes))
+        except NotImported:
+            self._ready.appendleft((index, outcomes, size))
+            raise
         self._taken_bytes += size
         was_behind = self._delivered_bytes - self._taken_bytes + size >= self.limit
         if was_behind:
             self.post(self.wake)
-        if NUMBERS.issuperset(map(type, outcomes)):
-            return outcomes.copy(), False
-        results = list(itertools.starmap(self._load, enumerate(outcomes, index)))
-        return results, Failed in map(type, results)
+        if are_numbers or Failed not in map(type, results):
+            return results, False
+        for position, result in enumerate(results, index):
+            if type(result) is Failed:
+                self._name_item(position, result.error)
+        return results, True
 
-    def _load(self, index: int, outcome: Any) -> Any:
-        """Return the value of an outcome, or a `Failed` whose error names the item."""
-        if type(outcome) is not Failed:
-            try:
-                return self.dispatcher.packing.load(outcome)
-            except CodecError as error:
-                outcome = Failed(error)
-        attributes = vars(outcome.error)  # not `add_note`, which a frozen exception refuses
+    def _load(self, outcome: Any) -> Any:
+        """Return the value of an outcome, or a `Failed`."""
+        try:
+            return outcome if type(outcome) is Failed else self.dispatcher.packing.load(outcome)
+        except CodecError as error:
+            return Failed(error)
+
+    def _name_item(self, index: int, error: BaseException) -> None:
+        attributes = vars(error)  # not `add_note`, which a frozen exception refuses
         attributes["__notes__"] = [*attributes.get("__notes__", ()), f"In item {index} of a map of {self.routine.name}"]
-        return outcome
 
     # ---- items -----------------------------------------------------------------------------------
 

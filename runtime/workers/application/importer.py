@@ -130,3 +130,8 @@ def stand_in() -> Importer:
     """Return the importer with which a process that has an application of its own imports the modules that it lacks."""
     found: Any = next(filter(_is_importer, sys.meta_path), None)
     return found or Importer(is_first=False)
+
+
+def install(modules: Modules) -> None:
+    """Import these modules from now on. A worker's child process runs this file by its path, and calls this."""
+    Importer(is_first=True).update(modules)

@@ -17,6 +17,7 @@ from ringcast.errors import NOT_SENT, WorkerLost
 from ringcast.system.processes import WorkerStarter
 
 from ...activation.turns.carry import variables_of
+from ...codec.deferred_imports import with_imports_in_thread
 from ..application.importer import Modules
 from ..application.sources import Sources
 from ..execution import Death, DedicatedWorker, Dedication, Program, Scope
@@ -208,12 +209,12 @@ class DedicatedProcess:
             self.forget_call()
         return kind, payload
 
-    def unpack(self, reply: Reply) -> Any:
-        """Return the value in a reply, or raise its exception."""
+    async def unpack(self, reply: Reply) -> Any:
+        """Return the value in a reply, or raise its exception. This waits only for a module's first import."""
         kind, payload = reply
         if kind == RAISED:
-            raise self.packer.load_error(payload)
-        return self.packer.take(payload)
+            raise await with_imports_in_thread(self.packer.load_error, payload)
+        return await self.packer.take_off_loop(payload)
 
     async def run_or_kill(
         self, kind: str, call: PackedCall, *fields: object, on_item: Callable[[Any], object] | None = None
@@ -224,14 +225,14 @@ class DedicatedProcess:
             await self.fetch_kept(call)
             self.send(kind, call, *fields)
             while (reply := await self.receive())[0] == PROGRESS:
-                item = self.unpack(reply)
+                item = await self.unpack(reply)
                 if on_item is not None and inspect.isawaitable(handled := on_item(item)):
                     await handled
         except Exception, asyncio.CancelledError:
             self.kill()
             await self.wait_until_gone()
             raise
-        return self.unpack(reply)
+        return await self.unpack(reply)
 
     def forget_call(self) -> None:
         """Release the files and the context of a request that has been answered."""

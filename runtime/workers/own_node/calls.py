@@ -78,6 +78,8 @@ class WorkerCalls:
         self._unread_bytes = 0
         """The total size of those files."""
         self._was_read = asyncio.Event()
+        self._loading = asyncio.Lock()
+        """Keeps the calls in order while one waits for an import."""
         """Is set whenever that size shrinks."""
         self._refusal: Callable[[], BaseException] | None = None
         self._connection: _CallSocket | None = None
@@ -197,9 +199,10 @@ class WorkerCalls:
             raise self._refusal()
         if self.prepare is not None:
             self.prepare()
+        async with self._loading:
+            operation = await self._packer.take_off_loop(payload)
         if self._operations is None:
             self._operations = Operations(self._host, self.own_actor)
-        operation = self._packer.take(payload)
         if self.context is None:  # This is a background thread, for which a drain does not wait.
             return await self._operations.run(operation)
         self._host.calls_of_busy_workers += 1

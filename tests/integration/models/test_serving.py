@@ -7,7 +7,6 @@ import contextlib
 import importlib.util
 import itertools
 import os
-import re
 import secrets
 import socket
 import subprocess
@@ -38,31 +37,6 @@ def output_of(*arguments: str) -> str:
 @needs("onnxruntime")
 def test_the_example() -> None:
     assert output_of(str(ROOT / "examples" / "embeddings.py")) == "Closest to 'a hot drink': green tea\n"
-
-
-SEND_TENSORS = """
-from tests.unit.runtime.places import REMOTE, a_place
-
-class Mirror(ringcast.Actor):
-    async def reflect(self, tensor):
-        return tensor.add_(0)
-
-async def main():
-    row = torch.rand(2000, 1000)[7]  # its storage is larger than a message may be
-    tensors = [row, torch.rand(300, 300).T, torch.rand(3, requires_grad=True).bfloat16(), torch.tensor(5)]
-    async with a_place(REMOTE, max_message_bytes=1 << 20) as place:
-        for tensor in tensors:
-            back = await place.node.ref(Mirror, 0).reflect(tensor)
-            print(back.dtype == tensor.dtype and torch.equal(back, tensor))
-
-ringcast.run(main())
-"""
-
-
-@needs("torch")
-def test_the_recipe_for_tensors() -> None:
-    [recipe] = re.findall(r"# tensors\.py\n(.*?)```", (ROOT / "docs/guides/devices.md").read_text(), re.DOTALL)
-    assert output_of("-c", recipe + SEND_TENSORS).split() == ["True"] * 4
 
 
 class EmbeddingFleet:

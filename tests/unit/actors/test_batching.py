@@ -11,8 +11,8 @@ from typing import Any, assert_type
 
 import pytest
 
-from ringcast import NOT_SENT, Actor, CallTimeout, ConfigError, MailboxFull, Node, batched, using
-from ringcast.testing import simulated
+from ringcast import NOT_SENT, Actor, CallTimeout, ConfigError, MailboxFull, Node, batched, handler, props, using
+from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import now, on_one_node
 
 tenant: ContextVar[str] = ContextVar("tenant", default="")
@@ -158,3 +158,43 @@ def test_invalid_options_are_refused(option: str, value: object) -> None:
     options: dict[str, Any] = {"call": spell, option: value}
     with pytest.raises(ConfigError, match="it takes"):
         batched(**options)
+
+
+class TimedModel(Actor):
+    """As on a GPU, a batch takes the same time whatever its size."""
+
+    async def sizes(self, items: list[int]) -> list[int]:
+        await asyncio.sleep(1)
+        return [len(items)] * len(items)
+
+    @handler(read_only=True)
+    async def concurrent_sizes(self, items: list[int]) -> list[int]:
+        await asyncio.sleep(1)
+        return [len(items)] * len(items)
+
+
+@pytest.mark.parametrize(
+    ("actors", "method", "size", "expected"),
+    [
+        (None, "sizes", 32, [1, 6]),
+        (1, "sizes", 32, [1, 6]),
+        (3, "sizes", 32, [1, 1, 1, 4]),
+        (6, "sizes", 32, [1, 1, 1, 1, 3]),
+        (1, "sizes", 4, [1, 4, 2]),
+        (1, "concurrent_sizes", 32, [1, 1, 1, 1, 3]),
+    ],
+)
+@simulated
+async def test_a_batch_is_open_until_it_is_full_or_an_actor_is_free(
+    actors: int | None, method: str, size: int, expected: list[int]
+) -> None:
+    async with cluster(1) as c:
+        node = c.nodes[0]
+        model = node.ref(TimedModel, 0) if actors is None else await node.pool(props(TimedModel), size=actors)
+        one: Any = batched(getattr(model, method), size)
+        await one(0)
+        callers: list[asyncio.Task[int]] = []
+        for number in range(7):
+            callers.append(asyncio.create_task(one(number)))
+            await asyncio.sleep(0.01)
+        assert await asyncio.gather(*callers) == [count for count in expected for _ in range(count)]
