@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
 
+from benchmarks.compute import quiet_ray
+
 ROOT = Path(__file__).resolve().parents[2]
 
 
@@ -87,6 +89,8 @@ PAGE_PEERS = {
 """Only ``page`` compares with these, and installs them."""
 QUIX = Peer("quixstreams", "3.28.2", shared=())
 """It uses no event loop, and requires an older pydantic."""
+RAY = Peer("ray", quiet_ray.VERSION, shared=("numpy",))
+"""It has no build for Python 3.15."""
 _RESTATE = f"@restatedev/restate-server-linux-{'arm64' if platform.machine() == 'aarch64' else 'x64'}"
 DURABLE_PEERS = {
     "dbos": Peer("dbos", "3.9.0"),

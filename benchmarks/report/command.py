@@ -21,7 +21,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
-from benchmarks.calls.peers import DURABLE_PEERS, PAGE_PEERS, PEERS, QUIX, ROOT, Peer
+from benchmarks.calls.peers import DURABLE_PEERS, PAGE_PEERS, PEERS, QUIX, RAY, ROOT, Peer
 from benchmarks.footprint.environment import DJANGO
 from benchmarks.harness import page
 from benchmarks.harness.machine import machine
@@ -74,6 +74,7 @@ TABLES = {
     "footprint": Table("footprint:table", (DJANGO,), seconds=2 * TABLE_SECONDS),
     "streams": Table("streams:table", (QUIX,), ("PostgreSQL", "asyncpg", "confluent-kafka")),
     "tasks": Table("tasks:table", software=("dask",)),
+    "ray": Table("compute:table", (RAY,), ("numpy",), runs=3),
     "nested": Table("nested:table", (PEERS["casty"],), ("PostgreSQL", "asyncpg", "pydantic"), runs=3),
     "web": Table("staged:web", software=("PostgreSQL", "asyncpg", "FastAPI", "uvicorn", "httptools")),
     "queries": Table("queries:table", runs=3),

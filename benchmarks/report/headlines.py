@@ -15,29 +15,34 @@ PAGE = Path("docs/reference/benchmarks.md")
 CHART = Path("docs/pictures/benchmarks.svg")
 
 SOURCES = {
-    "Local call": ("actors", "Local call"),
-    "Remote call, one at a time": ("actors", "Remote call, one at a time"),
-    "Concurrent remote calls": ("actors", "Concurrent remote calls"),
-    "Remote calls with 50 pydantic models": ("nested", "Remote calls with 50 models each way"),
-    "Spawn, call and stop an actor": ("messages", "Spawn, call and stop, on a lone node"),
-    "Failover when a node is killed": ("failover", "One of three nodes is killed"),
-    "Failover when one of two stops responding, without a database": (
-        "failover",
-        'One of two nodes stops responding, with `split_brain="continue"`',
-    ),
-    "Durable calls to one actor": ("sql", "One key"),
-    "Durable calls to one actor, sharing commits": ("sql", "One key, with `shares_commit`"),
-    "Durable calls to 10,000 actors": ("sql", "10,000 keys"),
-    "Ten-step workflows in the caller's process": ("dbos", "Concurrent ten-step workflows"),
-    "Ten-step workflows in another process": ("restate", "Concurrent ten-step workflows"),
-    "Async jobs, end-to-end": ("jobs", "Async `@job`, end-to-end"),
-    "Queue items, end-to-end": ("jobs", "`Queue`, end-to-end"),
+    "Local call": [("actors", "Local call")],
+    "Remote call, one at a time": [("actors", "Remote call, one at a time"), ("ray", "Call, one at a time")],
+    "Concurrent remote calls": [("actors", "Concurrent remote calls"), ("ray", "Concurrent calls")],
+    "Remote calls with 50 pydantic models": [("nested", "Remote calls with 50 models each way")],
+    "Remote call with a 40 MB array": [("ray", "40 MB array as an argument")],
+    "Concurrent calls to an actor with its own process": [("ray", "Concurrent calls to an actor with `isolated=True`")],
+    "Put 100 MB, and read it in four tasks": [("ray", "`put` of 100 MB, which four tasks read")],
+    "Spawn, call and stop an actor": [("messages", "Spawn, call and stop, on a lone node")],
+    "Failover when a node is killed": [("failover", "One of three nodes is killed")],
+    "Failover when one of two stops responding, without a database": [
+        ("failover", 'One of two nodes stops responding, with `split_brain="continue"`')
+    ],
+    "Durable calls to one actor": [("sql", "One key")],
+    "Durable calls to one actor, sharing commits": [("sql", "One key, with `shares_commit`")],
+    "Durable calls to 10,000 actors": [("sql", "10,000 keys")],
+    "Ten-step workflows in the caller's process": [("dbos", "Concurrent ten-step workflows")],
+    "Ten-step workflows in another process": [("restate", "Concurrent ten-step workflows")],
+    "Async jobs, end-to-end": [("jobs", "Async `@job`, end-to-end")],
+    "Queue items, end-to-end": [("jobs", "`Queue`, end-to-end")],
 }
-"""For each headline, its table and the title of its rows there."""
+"""For each headline, its tables, each with the title of its rows there. The first has ringcast's own figure."""
 
 NOT_IN_README = {
     "Remote call, one at a time",
     "Remote calls with 50 pydantic models",
+    "Remote call with a 40 MB array",
+    "Concurrent calls to an actor with its own process",
+    "Put 100 MB, and read it in four tasks",
     "Failover when a node is killed",
     "Failover when one of two stops responding, without a database",
     "Durable calls to one actor, sharing commits",
@@ -64,18 +69,23 @@ def read(text: str) -> list[Headline]:
         LookupError: If one of these tables lacks a headline's row.
     """
     headlines: list[Headline] = []
-    for title, (table, row_title) in SOURCES.items():
-        lines = [line[2:-2].split(" | ") for line in page.section(text, table).splitlines() if line.startswith("|")]
-        if not lines:
-            continue
-        rows = [line for line in lines if line[0] == row_title]
-        if not rows:
-            raise LookupError(f"the table {table} has no row {row_title!r}: measure it again")
+    for title, sources in SOURCES.items():
+        rows = [row for table, row_title in sources for row in _rows(text, table, row_title)]
         ratios: dict[str, str] = {}
         for row in rows:
-            ratios |= _ratios(dict(zip(lines[0], row, strict=True)))
-        headlines.append(Headline(title, rows[0][1], ratios))
+            ratios |= _ratios(row)
+        if rows:
+            headlines.append(Headline(title, [*rows[0].values()][1], ratios))
     return headlines
+
+
+def _rows(text: str, table: str, title: str) -> list[dict[str, str]]:
+    """Return a table's rows with a title, each with its cells by their heads."""
+    lines = [line[2:-2].split(" | ") for line in page.section(text, table).splitlines() if line.startswith("|")]
+    rows = [dict(zip(lines[0], line, strict=True)) for line in lines if line[0] == title]
+    if lines and not rows:
+        raise LookupError(f"the table {table} has no row {title!r}: measure it again")
+    return rows
 
 
 def _ratios(row: dict[str, str]) -> dict[str, str]:

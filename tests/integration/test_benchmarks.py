@@ -12,6 +12,7 @@ from benchmarks.calls.peers import ROOT
 from benchmarks.harness.page import section
 from benchmarks.report import streams
 from benchmarks.report.command import FURTHER_RESULTS
+from benchmarks.report import compute
 from benchmarks.report.headlines import PAGE
 from tests import namespaces, servers
 
@@ -180,6 +181,10 @@ def test_the_table_of_tasks_compares_each_row_with_both_alternatives(tmp_path: P
     done = command("page", "tasks", "--quick", "--output", str(tmp_path))
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("×)") == 8
+
+
+def test_each_row_of_the_comparison_with_ray_runs_on_ringcast() -> None:
+    assert compute.microseconds_of("ringcast", is_quick=True).keys() == {workload for _, workload, _ in compute.ROWS}
 
 
 def test_the_table_of_interfaces_times_each_value_through_each(tmp_path: Path) -> None:
