@@ -100,7 +100,7 @@ async def measure(node: Node) -> None:
 
 
 @contextmanager
-def hosting_node(seed: str, number: int) -> Iterator[None]:
+def hosting_node(environment: dict[str, str], seed: str, number: int) -> Iterator[None]:
     settings = {
         "RINGCAST_DISCOVERY": f"seeds:{seed}",
         "RINGCAST_LISTEN": "127.0.0.1:0",
@@ -108,7 +108,7 @@ def hosting_node(seed: str, number: int) -> Iterator[None]:
         "RINGCAST_CONFIG": "task_slots=1",
     }
     command = [sys.executable, "-m", "ringcast", "up", actors.__name__]
-    with subprocess.Popen(command, env=os.environ | settings, stdout=subprocess.DEVNULL) as process:
+    with subprocess.Popen(command, env=environment | settings, stdout=subprocess.DEVNULL) as process:
         try:
             yield
         finally:
@@ -120,9 +120,10 @@ async def main() -> None:
     with ExitStack() as stack:
         home = stack.enter_context(TemporaryDirectory(ignore_cleanup_errors=True))
         os.environ.update(HOME=home, RINGCAST_CLUSTER=secrets.token_hex(6), RINGCAST_SECRET=secrets.token_hex(32))
+        environment = dict(os.environ)  # A node removes the secret from its own.
         async with Node(listen="127.0.0.1:0", discovery=[], hosts=[], config=config) as node:
             for number in range(2):
-                stack.enter_context(hosting_node(node.address, number))
+                stack.enter_context(hosting_node(environment, node.address, number))
             await node.wait_for_members(3, 60)
             await measure(node)
 
