@@ -42,7 +42,7 @@ with ringcast.Executor(cluster=sys.argv[1], listen="127.0.0.1:0", config=config,
 """
 
 # These are sent by value, so that a node of another release can run them.
-CODE = script('''
+CODE = script("""
 import gc, hashlib, os, random
 import numpy as np
 
@@ -87,7 +87,7 @@ async def folders():
 
 async def leftovers():
     return [name for folder in await folders() for name in os.listdir(folder)] + mappings()
-''')
+""")
 
 
 @pytest.fixture
