@@ -10,9 +10,8 @@ import pytest
 
 from benchmarks.calls.peers import ROOT
 from benchmarks.harness.page import section
-from benchmarks.report import streams
+from benchmarks.report import compute, streams
 from benchmarks.report.command import FURTHER_RESULTS
-from benchmarks.report import compute
 from benchmarks.report.headlines import PAGE
 from tests import namespaces, servers
 

@@ -269,8 +269,8 @@ async def test_a_killed_holder_leaves_nothing_behind_but_what_is_being_read(node
         folders = await near.submit(CODE["folders"])
         kept = await near.tasks(keep=True).submit(np.ones, 1 << 18)
         table = await kept
-        for path in [Path(folders[0]), *Path(folders[0]).iterdir()]:
-            assert not path.stat().st_mode & 0o077, "other users could read it"
+        for name in (".", *os.listdir(folders[0])):
+            assert not os.stat(f"{folders[0]}/{name}").st_mode & 0o077, "other users could read it"
         process.kill()
         await eventually(lambda: not any(map(os.path.exists, folders)) and len(node.members) == 1, PATIENCE)
         with pytest.raises(Unreachable, match="lost"):
