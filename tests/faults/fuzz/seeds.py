@@ -37,7 +37,7 @@ from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.transport import frames as wire
 from ringcast.security.credential import issue
 from ringcast.security.secret import Secret, new_key
-from tests.faults.fuzz.targets import CLUSTER, codec_of
+from tests.faults.fuzz.targets import CLUSTER, Line, Order, Part, Span, codec_of
 from tests.faults.fuzz.wires import defined
 
 CORPUS = Path(__file__).parent / "corpus"
@@ -70,6 +70,19 @@ def values() -> dict[str, bytes]:
     found["records"] = pack(_msgpack.ExtType(Code.COLUMNS, pack([True, rows])))
     found["pickle"] = pack(_msgpack.ExtType(Code.PICKLE, pack(b"I1\n.")))
     return found
+
+
+def columns() -> dict[str, bytes]:
+    """Return the payloads of records in columns, with each kind of column."""
+    when = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
+    kinds: dict[str, Any] = {
+        "dataclasses": [Line(number, uuid.UUID(int=number)) for number in range(12)],
+        "tuples": [Span(when, datetime.timedelta(number)) for number in range(12)],
+        "structs": [Part("a", {number: (1, {2})}) for number in range(12)],
+        "models": [Order(number=one + 1, lines=[Line(1, decimal.Decimal(2))] * (one % 3)) for one in range(12)],
+        "one": Order(number=1, lines=[Span(number, when.date()) for number in range(12)], detail=Part("a")),
+    }
+    return {name: _msgpack.unpackb(codec_of(MEMBERS).pack_lists([value]))[0].data for name, value in kinds.items()}
 
 
 @dataclasses.dataclass
@@ -187,6 +200,7 @@ def main() -> None:
     )
     leaf = x509.load_pem_x509_certificate(credential.render().encode())
     seal = Seal([(b"key1", b"k" * 32)], b"t" * 16)
+    write("client_columns", columns())
     write("preamble", {"links": preamble(b"A"), "cut": preamble(b"M")[:5]})
     write("datagram", {"another_start": seal.seal(b"hello", "you", 1), "zeros": b"\0" * 100})
     write("certificate", {"client": leaf.public_bytes(Encoding.DER)})
