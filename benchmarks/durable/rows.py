@@ -22,10 +22,15 @@ def _rows() -> dict[str, Row]:
         baseline = {"new": "one `INSERT`"}.get(load, "one `UPDATE`")
         return Row(name, Work(setting, load, system), baseline, (Work(setting, load, "update"),))
 
+    def with_lock(name: str, setting: str) -> Row:
+        return Row(name, Work(setting, "hot", "plain"), "`SELECT … FOR UPDATE`", (Work(setting, "locked", "update"),))
+
     asked, many = (near("hot", "shared"),), f"{KEYS:,} keys"
     rows = {
         "One hot key": with_sql("hot-plain", "saved", "hot", "plain"),
         "One hot key, 1 ms away": with_sql("hot-plain-far", "saved-far", "hot", "plain"),
+        "One hot key, against a row's lock": with_lock("hot-locked", "saved"),
+        "The same, 1 ms away": with_lock("hot-locked-far", "saved-far"),
         "One hot key with `shares_commit`": with_sql("hot-shared", "saved", "hot", "shared"),
         "One hot key with `shares_commit`, 1 ms away": with_sql("hot-shared-far", "saved-far", "hot", "shared"),
         "One hot key with `shares_commit` and idempotency keys": Row(

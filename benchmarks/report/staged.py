@@ -52,10 +52,12 @@ ROUTES = {
 # For each title, the name of a row of ``python -m benchmarks durable``.
 SQL_ROWS = {
     "One key": "hot-plain",
+    "One key, against a row's lock": "hot-locked",
     "One key, with `shares_commit`": "hot-shared",
     "10,000 keys": "many-near",
     "First call to a new key": "new",
     "One key, database 1 ms away": "hot-plain-far",
+    "One key, against a row's lock, database 1 ms away": "hot-locked-far",
     "One key, with `shares_commit`, database 1 ms away": "hot-shared-far",
     "10,000 keys, database 1 ms away": "many-far",
     "One key, with `shares_commit` and idempotency keys": "idempotent-shared",
