@@ -29,18 +29,6 @@ class TaskCall(NamedTuple):
     run_after: float | None
 
 
-def is_task_queue(cls: type) -> bool:
-    """Return whether an actor class is that of a job whose arguments are a `TaskCall`."""
-    job = getattr(cls, "__ringcast_job__", None)
-    return job is not None and job._is_task_queue
-
-
-def task_call_in(cls: type, args: Sequence[Any]) -> TaskCall | None:
-    """Return the task that a job of this class runs with these arguments. Ordinary jobs have none."""
-    return TaskCall(*args) if is_task_queue(cls) and len(args) == len(TaskCall._fields) else None
-
-
-def task_field(cls: type, args: Sequence[Any]) -> dict[str, str]:
-    """Return the field ``task`` for a job of this class with these arguments, or nothing for an ordinary job."""
-    call = task_call_in(cls, args)
-    return {} if call is None else {"task": str(call.task)}
+def task_call_in(job: Any, args: Sequence[Any]) -> TaskCall | None:
+    """Return the task that a function with ``@job`` runs with these arguments. Ordinary jobs have none."""
+    return TaskCall(*args) if job._is_task_queue and len(args) == len(TaskCall._fields) else None

@@ -20,7 +20,7 @@ from ...actors.context import Context
 from ...actors.job_target import JOB_HANDLER
 from ...actors.patience import Patiently
 from ...actors.supervision import Backoff, Fatal
-from ...actors.task_calls import task_field
+from ...actors.task_calls import task_call_in
 from ...actors.turn import Turn, set_turn
 from ..activation.cell import Cell
 from ..activation.lifecycle.life import EndReason
@@ -33,7 +33,7 @@ from ..durable.turn.stored_errors import TEXT_MAX, is_final_fatal
 from ..durable.workflows.history.event_feed import encode_item
 from ..durable.workflows.history.event_log import OVERHEAD
 from ..durable.workflows.history.records import as_text, step_id
-from ..durable.workflows.steps.calls import UNCANCELLED
+from ..durable.workflows.steps.calls import UNCANCELLED, within
 from ..durable.workflows.steps.outages import LONGEST_PAUSE_OF_FUNCTION, is_outage, pause_before_repetition
 from ..logs import sentry
 from ..logs.reporters import reporting_to
@@ -217,7 +217,8 @@ class JobAttempt:
             if grant.has_other_host:  # In a deployment, that may have the code which has enqueued it.
                 return _FOR_ANOTHER_HOST
             return self._blocked(f"its arguments do not fit its handler: {error}")
-        self.django_task = task_field(self._job.actor_class, args).get("task")
+        if (task := task_call_in(self._job, args)) is not None:
+            self.django_task = str(task.task)
 
         caller = None if grant.caller is None else Identity(*grant.caller)
         step = step_id(grant.unique_id or grant.id, JOB_HANDLER)
@@ -347,22 +348,15 @@ class JobAttempt:
             self._span = self._host.tracer.field() or ""
         with Patiently():  # Nothing rolls its effects back, so it waits for an absent lender instead of running again.
             calling = self._call_in_process(args, kwargs) if self._reservation else self._call_on_loop(args, kwargs)
-            return await (calling if seconds is None else self._within(seconds, calling))
+            return await (calling if seconds is None else within(seconds, calling, self._timeout_error))
 
-    async def _within(self, seconds: float, calling: Awaitable[Any]) -> Any:
-        timeout = asyncio.timeout(seconds)
-        try:
-            async with timeout:
-                return await calling
-        except TimeoutError:
-            if not timeout.expired():
-                raise  # The function itself has raised it.
+    def _timeout_error(self) -> Exception:
         number = self.grant.tries + 1
         what = (
             f"{self.cell.name}.{JOB_HANDLER}: try {number} of its step {JOB_HANDLER!r} "
-            f"has not ended within its timeout of {seconds} s"
+            f"has not ended within its timeout of {self._job._policy.timeout} s"
         )
-        raise self.cell.error(CallTimeout, self.function.handler, what, MAYBE_EXECUTED)
+        return self.cell.error(CallTimeout, self.function.handler, what, MAYBE_EXECUTED)
 
     def _facts(self) -> AttemptFacts:
         job = self._job

@@ -165,7 +165,7 @@ class HostedFunction:
             return new.delay
         if group is not None:
             job.group = group_digest(group)
-        task = task_call_in(self.actor_class.actor.cls, args)
+        task = task_call_in(self.job, args)
         if task is None:
             return new.delay
         job.task = str(task.task)
