@@ -40,7 +40,7 @@ from ..durable.workflows.handles.cancelling import parse_request
 from ..durable.workflows.handles.lookup import MEMBER, key_prefix_of
 from ..durable.workflows.history.keys import FOR_HTTP_USER, bare_key
 from ..durable.workflows.lifecycle.parent_parking import PARK_AFTER
-from ..durable.workflows.lifecycle.waiting_callers import is_connected
+from ..durable.workflows.lifecycle.waiting_callers import is_connected, withdraw_early
 from .address_streams import follow_items, outcome_items, result_items
 from .definition import is_delay
 from .found_job import FoundJob, JobFinder
@@ -239,6 +239,8 @@ class JobAddressCell(Cell):
                     reply_to.fail(number, JobFinder(self._service, self, ask).timeout_error(ask))
                 self._end_if_idle()
                 return True
+        if not expired:
+            withdraw_early(self, reply_to, number)
         return super().cancel_call(reply_to, number, expired)
 
     # ---- the other requests of a handle ----

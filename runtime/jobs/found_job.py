@@ -34,7 +34,7 @@ class FoundJob(NamedTuple):
 
     @classmethod
     def of(cls, state: Sequence[Any]) -> Self:
-        """Decode a `JobState`."""
+        """Decode a ledger's answer about a job."""
         id, record, grant = state
         return cls(JobRecord.read(id, record), grant)
 

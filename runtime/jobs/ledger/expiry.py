@@ -32,6 +32,15 @@ REPEATED_WITHIN = 86_400.0
 """Seconds for which an actor's outbox is expected to repeat a message whose answer it has missed."""
 
 
+async def is_awaited(store: NodeStore, job: JobRecord) -> bool:
+    """Return whether a workflow's step has yet to get a job's outcome."""
+    for row, item, _ in job.parents:
+        steps = await waiting_steps(store.item_store(), row, [item])
+        if item in steps and ((record := steps[item]) is None or record.is_open):
+            return True
+    return False
+
+
 class JobExpiry:
     """The sweeps of one ledger."""
 
@@ -94,10 +103,8 @@ class JobExpiry:
         self._has_left_jobs |= not is_empty
 
     async def _may_be_wanted(self, job: JobRecord, now: float) -> bool:
-        for row, item, _ in job.parents:
-            steps = await waiting_steps(self._store.item_store(), row, [item])
-            if item in steps and ((record := steps[item]) is None or record.is_open):
-                return True
+        if await is_awaited(self._store, job):
+            return True
         if job.source is None:
             return False
         if not job.source:

@@ -24,7 +24,7 @@ from ...stores import Write, enqueued_items
 from ..migration.ledger_migration import LedgerMigration
 from .directory import DIRECTORY, missing_entry
 from .exchanges import ExchangeReply, JobExchange, JobOffer
-from .expiry import JobExpiry
+from .expiry import JobExpiry, is_awaited
 from .head import LedgerHead
 from .holders import JobHolders
 from .items import PAGE, LedgerItems
@@ -51,14 +51,6 @@ ERASURE_PATIENCE = 2.0
 type JobChange = Literal["cancel", "force", "retry", "erase", "handled"]
 """``force`` cancels without waiting for the attempt to stop, and also a failed job that waits for an operator.
 ``erase`` removes any job. ``handled`` says that a caller has got a failed job's error."""
-
-
-class JobState(NamedTuple):
-    """A job's id and encoded record, and the node and the token of its grant if it is running."""
-
-    id: str
-    record: bytes
-    grant: Sequence[Any] | None
 
 
 class _Request(NamedTuple):
@@ -115,6 +107,8 @@ class JobLedger:
         self._requests: list[_Request] = []
         self._exchanges: list[tuple[JobExchange, asyncio.Future[Any]]] = []
         self._watchers: defaultdict[str, list[_Watcher]] = defaultdict(list)
+        self._awaited: set[str] = set()
+        """The jobs that have failed in the present step, and for which a workflow still waits."""
         self._offered: dict[str, JobOffer] = {}
         """What each node has last heard. One that knows of waiting jobs asks by itself when it has room."""
         self._to_tell: set[str] = set()
@@ -140,7 +134,7 @@ class JobLedger:
         return await answer
 
     async def enqueue(self, jobs: Sequence[Sequence[Any]]) -> list[tuple[Any, ...]]:
-        """Save each `NewJob` whose id has no job yet. Return the `JobState` of each id."""
+        """Save each `NewJob` whose id has no job yet. Return the state of each id."""
         new_jobs = [NewJob(*parts) for parts in jobs]
 
         async def stage() -> list[tuple[Any, ...]]:
@@ -155,7 +149,7 @@ class JobLedger:
         return await self._request([new.id for new in new_jobs], stage, large_bytes)
 
     async def look_up(self, ids: Sequence[str]) -> tuple[list[tuple[Any, ...]], bool]:
-        """Return the `JobState` of each id that has a job, even an expired one, and whether sent jobs are backed up."""
+        """Return the state of each id that has a job, even an expired one, and whether sent jobs are backed up."""
 
         async def stage() -> tuple[list[tuple[Any, ...]], bool]:
             meant = await self._items.with_aliased(ids) if self._head.has_aliases else ids
@@ -298,7 +292,8 @@ class JobLedger:
         self._woken()
 
     def _state_of(self, job: JobRecord) -> tuple[Any, ...]:
-        return tuple(JobState(job.id, job.encoded(), self.holders.grants.get(job.id)))
+        """Return a job's *state*, which `FoundJob.of` decodes."""
+        return job.id, job.encoded(), self.holders.grants.get(job.id)
 
     async def _change(self, job: JobRecord, change: JobChange) -> bool:
         jobs = self.jobs
@@ -449,6 +444,8 @@ class JobLedger:
         if self._may_tick:
             await self.schedule.tick_if_due(self._host.wall_clock.latest(), self.migration.pinned)
         answers = [await request.stage() for request in requests]
+        failed = [job for of_node in self.holders.failed.values() for _, job in of_node]
+        self._awaited = {job.id for job in failed if await is_awaited(self._service.store, job)}
 
         await self._write(list(sent))
         self._requests[:count] = deferred + excess
@@ -558,7 +555,7 @@ class JobLedger:
 
     def _is_heard(self, job: JobRecord) -> bool:
         """Return whether a caller is about to get a failed job's error."""
-        return bool(job.parents) or any(watcher.hears for watcher in self._watchers.get(job.id, ()))
+        return job.id in self._awaited or any(watcher.hears for watcher in self._watchers.get(job.id, ()))
 
     def _announce(self, offer_for: Callable[[str], JobOffer]) -> None:
         """Tell watchers, runners and operators what the write has saved."""

@@ -21,6 +21,7 @@ from ....activation.messages.idempotency import IdempotentCall, callers_of
 from .run import WorkflowRun
 
 if TYPE_CHECKING:
+    from ....activation.cell import Cell
     from ...turn.cell import TransactionalCell
 
 SEARCHED = 256
@@ -146,7 +147,7 @@ def _has_key_of_program(reply_to: ReplyTarget) -> bool:
     return isinstance(reply_to, IdempotentCall) and not reply_to.key.startswith(AUTOMATIC_KEY)
 
 
-def withdraw_early(cell: TransactionalCell, reply_to: ReplyTarget, number: int) -> None:
+def withdraw_early(cell: Cell, reply_to: ReplyTarget, number: int) -> None:
     """Handle the cancellation of an ask whose run is not saved yet, but will begin all the same.
 
     That is so for the message that the actor is handling, and for a queued one with an idempotency key. Such an ask

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 from random import Random
 from typing import Any
@@ -54,6 +55,14 @@ class Unstorable(DurableActor[None], name="outcome.Unstorable"):
         return threading.Lock()
 
 
+class Impatient(DurableActor[None], name="outcome.Impatient"):
+    @handler(resumable=True)
+    async def wait(self, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError, ValueError):
+            async with asyncio.timeout(seconds):
+                await self.context.step("export", export, "ValueError", 40)
+
+
 async def poll(run: Any, pause: float = 0.3) -> tuple[str, Any]:
     while True:
         status, value = await run.outcome()
@@ -98,8 +107,10 @@ async def test_only_result_handles_a_failure() -> None:
         assert await run.outcome() == (None, None)
 
 
-@pytest.mark.parametrize("way", ["ask", "result"])
-@pytest.mark.parametrize("end", ["killed", "cancelled"])
+@pytest.mark.parametrize(
+    ("way", "end"),
+    [("ask", "killed"), ("ask", "cancelled"), ("ask", "cancelled during the save"), ("result", "killed")],
+)
 @simulated
 async def test_a_failure_waits_for_an_operator_if_its_caller_is_gone(way: str, end: str) -> None:
     async with cluster(3, hosts=[__name__]) as c:
@@ -108,18 +119,31 @@ async def test_a_failure_waits_for_an_operator_if_its_caller_is_gone(way: str, e
 
         async def wait(node: Node) -> None:
             run = using(node.ref(export.actor_class, "0123456789abcdef" * 2), timeout=600).run
-            await (run("ValueError", 40) if way == "ask" else (await start(run, "ValueError", 40)).result())
+            await (run("ValueError", 20) if way == "ask" else (await start(run, "ValueError", 20)).result())
 
+        if end == "cancelled during the save":
+            await c.degrade_store(delay=2)
         waiting = asyncio.ensure_future(caller.run(wait))
-        await asyncio.sleep(1)
+        await asyncio.sleep(1 if end != "cancelled during the save" else 0.1)
         if end == "killed":
             await c.kill(caller)
         waiting.cancel()
         await asyncio.gather(waiting, return_exceptions=True)
-        await asyncio.sleep(200)
+        await asyncio.sleep(45)
+        await c.degrade_store()
+        await c.skip(200)
         found = await c.running[0].run(lambda node: node.job_handle(export, "0123456789abcdef" * 2).status())
         assert found == "failed"
         assert [entry.event for entry in c.sim.log if entry.level == "error"] == ["a run is put aside"]
+
+
+@pytest.mark.parametrize(("patience", "errors"), [(5, ["a run is put aside"]), (500, [])])
+@simulated
+async def test_a_failure_is_an_error_unless_a_step_still_waits_for_it(patience: float, errors: list[str]) -> None:
+    async with cluster(1, hosts=[__name__]) as c:
+        await (await start(c.ref(Impatient, 0).wait, patience)).result()
+        await asyncio.sleep(60)
+        assert [entry.event for entry in c.sim.log if entry.level == "error"] == errors
 
 
 @simulated
