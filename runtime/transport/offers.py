@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import Any, cast
 
 from ringcast.errors import CodecError
 from ringcast.system.blocks import BLOCK_BYTES, Block, BlockPool, read_block
@@ -77,14 +77,14 @@ def take(offer: Offer, lengths: list[int], arrays: Collection[int], then: Callab
     Raises:
         CodecError: If the offer is malformed.
     """
-    offered = [at for _, positions in offer for at in positions]
+    offered: list[int] = [at for _, positions in offer for at in positions]
     if len(set(offered)) < len(offered) or not all(type(at) is int and 0 <= at < len(lengths) for at in offered):
         raise CodecError("a peer sent a malformed frame: a large message was announced with invalid shared parts")
 
     def read() -> dict[int, Any]:
         taken: dict[int, Any] = {}
         for address, positions in offer:
-            parts = read_block(address, [(lengths[at], at in arrays) for at in positions])
+            parts = read_block(address, [(lengths[at], at in arrays) for at in cast("list[int]", positions)])
             taken.update(zip(positions, parts, strict=True))
         return taken
 
