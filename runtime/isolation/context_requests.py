@@ -31,6 +31,10 @@ class ContextRequests(ActivationContext):
         value = await self.last_checkpoint(default)
         return () if value is default else (value,)
 
+    async def fetch_file(self, handle: str) -> None:
+        """Bring a kept value to this node, from where the process maps it."""
+        await self._cell.host.task_service.fetch_file(handle)
+
     def set_timer(self, number: int, name: str, first: float, every: float | Cron | None, args: tuple[Any]) -> None:
         """Start a timer for the handler `name`, which the process has checked."""
         if len(self._timers) >= self._timers_max:

@@ -21,9 +21,10 @@ from ....actors.messages import Message
 from ....actors.naming import find_class, original_names, provisional_classes
 from ....actors.ref import POOL, ActorRef, UnknownRef, ref_class
 from ....actors.turn import new_chain
+from ...workers.kept import fetchers
 from ...workers.own_node import call_frames, node_line
 from ...workers.own_node.call_frames import CallReply
-from ...workers.own_node.node_line import NO_STREAM, Operation, forwarded_turn, parts_of
+from ...workers.own_node.node_line import NO_STREAM, Operation, OwnActor, forwarded_turn, parts_of
 from ...workers.packing.packer import Packer
 from ..actor_protocol import OPERATION
 from ..streams import IsolatedStream
@@ -36,7 +37,7 @@ class PendingOperation(asyncio.Future[Any]):
 
 
 class ProcessCaller:
-    """Makes the refs of one process, and sends their calls.
+    """Makes the refs of one process, sends their calls, and fetches the values of `Kept` handles.
 
     Attributes:
         packer: Loads refs that are bound to this caller.
@@ -57,6 +58,7 @@ class ProcessCaller:
         """Take calls on the running loop."""
         self._loop = asyncio.get_running_loop()
         self._carried_names = carried_names
+        fetchers[self] = None
 
     def ref_by_name(self, name: str, key: Any, node: str | None) -> ActorRef:
         """Return a ref. It has the methods of its class, if this process has that."""
@@ -109,7 +111,27 @@ class ProcessCaller:
         """Refuse `watching`."""
         raise TypeError(f"an actor with isolated=True cannot use watching({ref!r}): {USE_ISOLATE}")
 
+    # ---- the protocol `ValueFetcher` -------------------------------------------------------------
+
+    @property
+    def is_current(self) -> bool:
+        """See `ValueFetcher.is_current`."""
+        return running_loop() is self._loop
+
+    def closeness(self, node: str) -> int:
+        """Return any rank, because no node shares this loop."""
+        return 0
+
+    async def fetch(self, handle: str) -> Any:
+        """Load a kept value from the node's file, so that its memory is shared with the other readers."""
+        await self.on_node("fetch_file", handle)
+        return self.packer.load([handle], is_kept=True)
+
     # ---- operations ------------------------------------------------------------------------------
+
+    async def on_node(self, name: str, *args: object) -> Any:
+        """Call a method of the actor's `ContextRequests`."""
+        return await self.run((node_line.CALL, NO_STREAM, OwnActor(), name, args, {}))
 
     async def run(self, operation: Operation) -> Any:
         """Have the node run an operation, and return its result."""

@@ -14,7 +14,7 @@ from ....actors.isolated import USE_ISOLATE
 from ....actors.props import unsubscripted
 from ....actors.timer_checks import require_arguments, require_delays, timer_message
 from ...workers.dedicated.requests import reason_of
-from ...workers.own_node.node_line import CALL, NO_STREAM, OwnActor, forwarded_turn
+from ...workers.own_node.node_line import forwarded_turn
 from .. import actor_protocol as protocol
 
 if TYPE_CHECKING:
@@ -106,27 +106,24 @@ class ProcessContext:
 
     async def lookup(self, cls: type[Any], name: str | None, parent: object) -> Any:
         """See `Context.lookup`."""
-        return await self._on_node("lookup", cls, name, parent)
+        return await self._caller.on_node("lookup", cls, name, parent)
 
     async def stop(self, ref: Any) -> None:
         """See `Context.stop`."""
-        await self._on_node("stop", ref)
+        await self._caller.on_node("stop", ref)
 
     async def checkpoint(self, value: object) -> None:
         """See `Context.checkpoint`."""
-        await self._on_node("checkpoint", value)
+        await self._caller.on_node("checkpoint", value)
 
     async def last_checkpoint(self, default: object) -> Any:
         """See `Context.last_checkpoint`."""
-        saved = await self._on_node("saved_checkpoint", default)
+        saved = await self._caller.on_node("saved_checkpoint", default)
         return saved[0] if saved else default
 
     async def clear_checkpoint(self) -> None:
         """See `Context.clear_checkpoint`."""
-        await self._on_node("clear_checkpoint")
-
-    async def _on_node(self, name: str, *args: object) -> Any:
-        return await self._caller.run((CALL, NO_STREAM, OwnActor(), name, args, {}))
+        await self._caller.on_node("clear_checkpoint")
 
     # ---- refusals --------------------------------------------------------------------------------
 
