@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 if sys.platform == "win32":
     from .win32 import msvcrt, winapi
 
-__all__ = ["PipeReader", "new_pipe"]
+__all__ = ["PipeReader", "new_pipe", "waiter_for"]
 
 PIPE_BYTES = 1 << 16
 POLL_SECONDS = 0.02
@@ -30,6 +30,19 @@ def new_pipe() -> tuple[int, int]:
         return msvcrt.open_osfhandle(reading, os.O_NOINHERIT), msvcrt.open_osfhandle(writing, os.O_NOINHERIT)
     else:
         return os.pipe()
+
+
+def waiter_for(descriptor: int) -> Callable[[int], object]:
+    """Return a function that waits some milliseconds for a socket of the event loop, and says if it can be read.
+
+    On Windows the answer is always no, because the loop has begun a read of its own.
+    """
+    if sys.platform == "win32":
+        return lambda milliseconds: False
+    else:
+        poll = select.poll()
+        poll.register(descriptor, select.POLLIN)
+        return poll.poll
 
 
 class PipeReader:

@@ -5,6 +5,10 @@ so that the handler cleans up before the next turn begins.
 
 A handler that blocks cannot be cancelled. Its process is killed if the handler is past its own timeout, or if the
 activation has to end. It is not killed merely because its caller has left.
+
+For a handler that has been answering at once, the node waits without leaving for its event loop. That costs less than
+the trip through the loop, and the replies to a burst of calls then leave the node together. Sending the queued calls
+ahead would be faster still, but they could no longer be cancelled, expire, or outlast a failure.
 """
 
 from __future__ import annotations
@@ -21,11 +25,12 @@ from ringcast.errors import CallError, CallTimeout, CodecError
 
 from ..activation.context.activation_context import caller_of
 from ..activation.lifecycle.ending import CANCEL_TIMEOUT
+from ..activation.tasks.runner import SLICE
 from ..activation.turns.carry import names_of
 from ..codec.deferred_imports import with_imports_in_thread
 from ..workers.dedicated.links import ProcessLinks, RunningCall
 from ..workers.dedicated.process import DedicatedProcess
-from ..workers.dedicated.requests import PackedCall, Reply, reason_of
+from ..workers.dedicated.requests import UNNUMBERED, PackedCall, Reply, reason_of
 from ..workers.execution import Dedication
 from ..workers.own_node.call_frames import CallReply
 from ..workers.payloads import Payload
@@ -40,8 +45,13 @@ if TYPE_CHECKING:
 
 FOR_AN_ACTOR = Dedication(ActorMain, job_kind="", has_loop=True)
 
+_NO_ARGUMENTS: PackedCall = (UNNUMBERED, None, None, None)
+
 YIELD_SECONDS = 1.0
 """How long an overdue handler may keep its event loop from getting the cancellation. It then has `CANCEL_TIMEOUT`."""
+
+QUICK_TURNS = 4
+"""After so many quick turns of a handler in a row, the node waits for its next one without leaving for its loop."""
 
 
 class ActorProcess(LinkedProcess):
@@ -60,6 +70,10 @@ class ActorProcess(LinkedProcess):
         """The time on the process's clock from which a cancelled request has to end."""
         self._has_yielded = False
         """Whether the process has got that cancellation."""
+        self._quick_turns: dict[str, int] = {}
+        """For each handler, how many of its latest turns were quick."""
+        self._has_called = False
+        """Whether the process has begun a call since the latest request."""
         process.worker.calls.own_actor = self._context
         process.worker.listen(self._on_message)
 
@@ -83,7 +97,7 @@ class ActorProcess(LinkedProcess):
         args, kwargs = ((), {}) if cell.spawn_state is None else (cell.spawn_state.args, cell.spawn_state.kwargs)
         call = self._pack("__init__", cell.actor_class.actor.cls, (facts, *args), kwargs)
         self._state = "open"  # Even after a failed start, it may have context managers to exit.
-        await self._request("on_start", protocol.START, call)
+        await self._run_hook("on_start", protocol.START, call)
         if self._cause is not None or self.process.gone.done():
             raise self._error()
         self._has_started = True
@@ -94,8 +108,21 @@ class ActorProcess(LinkedProcess):
         name = message.name
         kind = protocol.TELL if envelope.reply_to is None else protocol.ASK
         carried = self.process.carried.packed()
-        call = self._pack(name, None, args, kwargs)
-        return await self._request(name, kind, call, name, caller_of(envelope), carried, limit=message.options.timeout)
+        call = self._pack(name, None, args, kwargs) if args or kwargs else _NO_ARGUMENTS
+        await self._begin(name, kind, call, name, caller_of(envelope), carried)
+        try:
+            quick_turns = self._quick_turns.pop(name, 0)
+            # With many busy actors, the loop has other work meanwhile, and their processes run in parallel.
+            if quick_turns >= QUICK_TURNS and self._host.runners.share() == SLICE:
+                self.process.worker.wait_briefly()
+                if self._reply is None:
+                    quick_turns = 0
+            reply, cancellation = await self._receive(message.options.timeout)
+            if reply[0] == protocol.RETURNED_QUICKLY and not self._has_called:
+                self._quick_turns[name] = quick_turns + 1
+            return await self._outcome(reply, cancellation)
+        finally:
+            self._finish()
 
     async def stream(self, envelope: Envelope, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncIterator[Any]:
         """Run a handler that streams. It computes each item when that is requested."""
@@ -130,12 +157,12 @@ class ActorProcess(LinkedProcess):
     async def stop(self, reason: str) -> None:
         """Run `on_stop`, unless the process has ended."""
         if self._is_usable:
-            await self._request("on_stop", protocol.STOP, None, reason)
+            await self._run_hook("on_stop", protocol.STOP, None, reason)
 
     async def _exit(self) -> None:
         try:
             if not self.process.is_ending:
-                await self._request(self._exit_name, protocol.EXIT, None)
+                await self._run_hook(self._exit_name, protocol.EXIT, None)
         except Exception as error:
             self._host.log.error("a context manager of an actor failed", actor=self._cell.name, exc_info=error)
         self.process.retire()
@@ -152,13 +179,10 @@ class ActorProcess(LinkedProcess):
                 f"{reason_of(error)}"
             ) from error
 
-    async def _request(
-        self, name: str, kind: str, call: PackedCall | None, *fields: object, limit: float | None = None
-    ) -> Any:
-        """Run a request that has one reply. `limit` is the timeout of its handler."""
+    async def _run_hook(self, name: str, kind: str, call: PackedCall | None, *fields: object) -> None:
         await self._begin(name, kind, call, *fields)
         try:
-            return await self._outcome(*await self._receive(limit))
+            await self._outcome(*await self._receive(None))
         finally:
             self._finish()
 
@@ -177,6 +201,7 @@ class ActorProcess(LinkedProcess):
             process.discard(*call or ())
             raise self._refusal(name)
         self.running = RunningCall(name, monotonic())
+        self._has_called = False
         process.send(kind, call, *fields)
 
     def _continue_stream(self, name: str, *, is_wanted: bool) -> None:
@@ -190,12 +215,19 @@ class ActorProcess(LinkedProcess):
         self._lock.release()
 
     async def _receive(self, limit: float | None) -> tuple[Reply, asyncio.CancelledError | None]:
-        """Wait for a reply. Return it with the cancellation that was passed on meanwhile, if any."""
+        """Wait for a reply. Return it with the cancellation that was passed on meanwhile, if any.
+
+        `limit` is the timeout of the handler.
+        """
         process = self.process
         cancellation = None
-        began = process.clock()
-        while self._reply is None and not process.gone.done():
+        timeout_at = math.inf if limit is None else process.clock() + limit
+        is_too_early = self._has_called  # A call begins in a task, which a reply from `wait_briefly` would overtake.
+        while (self._reply is None or is_too_early) and not process.gone.done():
+            is_too_early = False
             self._has_news = self._host.loop.create_future()
+            if self._reply is not None:
+                self._host.loop.call_soon(self._wake)
             try:
                 await self._has_news
             except asyncio.CancelledError as error:
@@ -203,7 +235,7 @@ class ActorProcess(LinkedProcess):
                     process.kill()
                     raise
                 cancellation = error
-                self._cancel(math.inf if limit is None else began + limit)
+                self._cancel(timeout_at)
 
         reply = self._reply
         self._reply = None
@@ -216,7 +248,7 @@ class ActorProcess(LinkedProcess):
     async def _outcome(self, reply: Reply, cancellation: asyncio.CancelledError | None) -> Any:
         """Return the value in a reply, or raise what the handler has raised."""
         kind, payload = reply
-        if kind == protocol.RETURNED or kind == protocol.ITEM:
+        if kind in (protocol.RETURNED_QUICKLY, protocol.RETURNED, protocol.ITEM):
             return await self.process.packer.take_off_loop(payload)
         if kind == protocol.CANCELLED:
             raise cancellation or asyncio.CancelledError
@@ -276,6 +308,7 @@ class ActorProcess(LinkedProcess):
         calls = self.process.worker.calls
         match message:
             case (protocol.OPERATION, request):
+                self._has_called = True
                 calls.begin(request, self._answer)
             case (protocol.YIELDED,):
                 self._has_yielded = True

@@ -35,13 +35,18 @@ ANSWER = "answer"
 # ---- replies, each with a payload ----
 
 RETURNED = "returned"
+RETURNED_QUICKLY = "returned quickly"
+"""Like `RETURNED`, from a turn that has taken no longer than `QUICK_SECONDS`."""
 RAISED = "raised"
 EXITED = "exited"
 """Like `RAISED`, for an exception that asks to end the program, and so fails the actor."""
 CANCELLED = "cancelled"
 ITEM = "item"
 
-REPLIES = frozenset({RETURNED, RAISED, EXITED, CANCELLED, ITEM})
+REPLIES = frozenset({RETURNED, RETURNED_QUICKLY, RAISED, EXITED, CANCELLED, ITEM})
+
+QUICK_SECONDS = 0.0002
+"""About what it costs the node to leave a turn for its event loop, and to come back to it."""
 
 # ---- notes ----
 

@@ -187,6 +187,9 @@ class DedicatedWorker(Protocol):
     def listen(self, on_message: Callable[[Any], None]) -> None:
         """For a worker with a loop, pass on each message as it arrives. Call this before the first `send`."""
 
+    def wait_briefly(self) -> None:
+        """After `listen`, block for up to a millisecond until the worker sends something, and pass that on."""
+
     def suspend(self, is_suspended: bool) -> None:
         """Suspend the process and its subprocesses, or let them continue."""
 

@@ -53,6 +53,9 @@ THREAD_VARIABLES = (
 )
 """Set to a task's slots. Libraries read them once, so a worker only runs tasks with one number of slots."""
 
+_DEDICATED_MODULES = ("ringcast.runtime.isolation.inside.actor_main",)
+"""With their imports, the code of dedicated workers. Each would spend a quarter of its start on importing it."""
+
 
 class WorkerPool:
     """Starts workers on demand, and keeps idle ones for a while."""
@@ -221,7 +224,7 @@ class WorkerPool:
         return worker
 
     def _entry(self, folders: list[str]) -> WorkerEntry:
-        return WorkerEntry(_name_of(work), _name_of(remove_folder), folders)
+        return WorkerEntry(_name_of(work), _name_of(remove_folder), folders, imports=_DEDICATED_MODULES)
 
     def release(self, worker: Worker, *, is_usable: bool) -> None:
         """Take back a worker, and kill it unless it can run another order."""

@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any, cast
 
 from ringcast._timing.cancellation import shielded
+from ringcast.system.pipes import waiter_for
 from ringcast.system.processes import Exit, WorkerStarter
 
 from .application.importer import Sent
@@ -51,16 +52,16 @@ class _MessageReader(asyncio.BufferedProtocol):
 
     def __init__(self, on_message: Callable[[Any], None], on_end: Callable[[], None]) -> None:
         self._callbacks: tuple[Callable[[Any], None], Callable[[], None]] | None = on_message, on_end
-        self._buffer = memoryview(bytearray(READ_BYTES))
+        self.buffer = memoryview(bytearray(READ_BYTES))
         self._received = bytearray()
 
     def get_buffer(self, sizehint: int) -> memoryview:
-        return self._buffer
+        return self.buffer
 
     def buffer_updated(self, nbytes: int) -> None:
         assert self._callbacks is not None
         on_message, _ = self._callbacks
-        self._received += self._buffer[:nbytes]
+        self._received += self.buffer[:nbytes]
         for message in take_messages(self._received):
             on_message(message)
 
@@ -289,8 +290,21 @@ class ProcessWorker:
         # A reader runs in the context in which it was added. That must not be the turn that has started the worker.
         transport = cast("asyncio.Transport", self._writer.transport)
         transport.pause_reading()
-        transport.set_protocol(_MessageReader(deliver, on_end))
+        self._listener = _MessageReader(deliver, on_end)
+        self._wait_for_data = waiter_for(self._child.data.fileno())
+        transport.set_protocol(self._listener)
         Context().run(transport.resume_reading)
+
+    def wait_briefly(self) -> None:
+        """See `DedicatedWorker.wait_briefly`."""
+        assert self._writer is not None
+        if self._writer.is_closing() or not self._wait_for_data(1):
+            return
+        try:
+            count = self._child.data.recv_into(self._listener.buffer)
+        except OSError:
+            return  # The loop finds the end of the socket too.
+        self._listener.buffer_updated(count)
 
     def _kill_unless_ended(self) -> None:
         if not self.ended.done() and not self._is_closed:

@@ -34,6 +34,7 @@ from .workload import (
     ends,
     enqueued,
     isolated,
+    isolated_actors,
     job_functions,
     jobs,
     long_work,
@@ -118,6 +119,7 @@ def _hosts() -> list[str]:
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
+    hosts = [*hosts, isolated_actors.__name__] if "isolated_actors" in record.on else hosts
     hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet", "job_backlogs"} else hosts
     hosts = [*hosts, callouts.__name__] if "own_node" in record.on else hosts
     hosts = [*hosts, devices.__name__] if "devices" in record.on else hosts

@@ -50,6 +50,7 @@ FEATURES = {
     "tasks": 0.3,
     "pools": 0.25,  # with batched
     "isolate": 0.3,
+    "isolated_actors": 0.3,  # among the targets of the calls
     "own_node": 0.3,  # blocking code calls actors
     "transfers": 0.35,  # context.send
     "tables": 0.3,  # turns write the application's tables

@@ -13,6 +13,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import copy_context
 from typing import Any
 
+from ringcast._timing.clock import monotonic
 from ringcast.errors import CodecError
 from ringcast.system.processes import free_shared_memory_at_exit, renew_sigterm_guard
 from ringcast.system.standard_streams import flush_streams
@@ -107,8 +108,11 @@ class ActorMain:
         turn = ForwardedTurn(caller)
         forwarded_turn.set(turn)
         task = self._running = asyncio.current_task()
+        began = monotonic()
         try:
-            reply = protocol.RETURNED, await work
+            payload = await work
+            is_quick = monotonic() - began < protocol.QUICK_SECONDS
+            reply = protocol.RETURNED_QUICKLY if is_quick else protocol.RETURNED, payload
         except GeneratorExit:
             raise
         except BaseException as error:
@@ -130,12 +134,12 @@ class ActorMain:
     def _reply(self, reply: tuple[str, Payload]) -> None:
         flush_streams()
         if os.getpid() != self._pid:  # A child that the handler has forked would answer for its parent.
-            os._exit(reply[0] != protocol.RETURNED)
+            os._exit(reply[0] in (protocol.RAISED, protocol.EXITED))
         self._send(reply)
 
     async def _handle(self, kind: str, call: PackedCall, name: str, carried: bytes) -> Payload:
         packer = self._packer
-        args = packer.load(call[2])
+        args = packer.load(call[2]) or ()
         kwargs: dict[str, Any] = packer.load(call[3]) or {}
         if carried:
             values = packer.load(carried)

@@ -15,11 +15,12 @@ from ..record import Call, How, Name, record
 from . import actors, traces
 from .actors import LEAVES, Plain, Planned, PlannedFatal, call_id
 from .chats import SavedChat
+from .isolated_actors import Apart, ApartSleepy
 from .operations import ERRORS, TIMEOUT, attempt
 
 Origin = Node | Client | Context
 
-CLASSES: dict[str, Any] = vars(actors) | {"SavedChat": SavedChat}
+CLASSES: dict[str, Any] = vars(actors) | {"SavedChat": SavedChat, "Apart": Apart, "ApartSleepy": ApartSleepy}
 
 
 class Relay(Plain):
@@ -48,6 +49,7 @@ def choose_targets() -> None:
     if "shares_commit" in on:
         kinds = [{"Saved": "SavedShared", "SavedSleepy": "SavedSharedSleepy"}.get(kind, kind) for kind in kinds]
     kinds += ["Needy"] * ("provided" in on) + ["SavedChat"] * ("background" in on)
+    kinds += ["Apart", *["ApartSleepy"] * ("idle" in on)] * ("isolated_actors" in on)
     record.targets = [Name(kind, key) for kind in kinds for key in range(2)]
     record.targets += [Name("Child", name) for name in LEAVES if "trees" in on]
     hows: list[How] = ["ask", "ask", "tell", "tell", "read", "stream"]
