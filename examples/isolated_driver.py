@@ -12,7 +12,6 @@ Ctrl-C. docs/guides/lan.md has the settings for a system that must survive power
 from __future__ import annotations
 
 import argparse
-import asyncio
 import os
 import time
 
@@ -27,6 +26,7 @@ from ringcast import (
     OneForOne,
     Supervisor,
     WorkerLost,
+    handler,
     props,
     run,
 )
@@ -34,33 +34,25 @@ from ringcast import (
 GRAMS = {"salt": 12, "sand": 340, "sugar": 75}
 
 
-class Driver:
-    """Stands in for a vendor's library, which blocks and has two bugs."""
+class Scale(Actor, isolated=True, name="lab.Scale", restart_on=(OSError,)):
+    """Stands in for the use of a vendor's library, which blocks and has two bugs."""
 
     def __init__(self, port: str) -> None:
-        self.port = port
+        self._port = port
 
-    def weigh(self, sample: str) -> str:
+    @handler(timeout=5)
+    async def weigh(self, sample: str) -> str:
         if sample == "anvil":
             os._exit(1)  # like a crash in C code
         if sample == "feather":
-            time.sleep(3600)  # waits for a reading that never settles
-        return f"{GRAMS[sample]} g on {self.port}, in process {os.getpid()}"
-
-
-class Scale(Actor, name="lab.Scale", restart_on=(OSError,)):
-    async def on_start(self) -> None:
-        async with asyncio.timeout(30):  # `call_timeout` does not limit the driver's creation
-            self._driver = await self.context.isolate(Driver, "/dev/ttyUSB0", call_timeout=5)
-
-    async def weigh(self, sample: str) -> str:
-        return await self._driver.call(Driver.weigh, sample)
+            time.sleep(3600)  # noqa: ASYNC251 (it waits for a reading that never settles)
+        return f"{GRAMS[sample]} g on {self._port}, in process {os.getpid()}"
 
 
 # A device can stay broken for hours. By default, its sixth restart in a minute would restart all other children too.
 class Lab(Supervisor, name="lab.Lab", supervision=OneForOne(max_restarts=1_000_000, backoff=Backoff(limit=5))):
     def children(self) -> list[ChildSpec]:
-        return [ChildSpec(props(Scale), name="scale", on=Labels(device="scale"))]
+        return [ChildSpec(props(Scale, "/dev/ttyUSB0"), name="scale", on=Labels(device="scale"))]
 
 
 async def main() -> None:

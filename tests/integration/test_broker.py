@@ -130,6 +130,19 @@ def test_the_drivers_callback_tells_its_actor_also_after_an_outage(tmp_path: Pat
         assert "error" not in log
 
 
+REFUSED_PROGRAM = """
+import asyncio
+from ringcast import Node
+from sensors import Sensors
+
+async def main():
+    async with Node(discovery=[]) as node:
+        await node.ref(Sensors, "sensors").latest("sensors/any")
+
+asyncio.run(main())
+"""
+
+
 def test_the_driver_raises_if_the_broker_refuses_its_login(tmp_path: Path) -> None:
     port = free_port()
     with session(tmp_path) as reader, broker(tmp_path, port, is_open_to_all=False):
@@ -137,6 +150,6 @@ def test_the_driver_raises_if_the_broker_refuses_its_login(tmp_path: Path) -> No
             if block.language == "python":
                 reader.save(block)
         environment = reader.environment | {"MQTT_HOST": "127.0.0.1", "MQTT_PORT": str(port)}
-        command = [sys.executable, "-c", "from sensors import Driver; Driver(None).__enter__()"]
+        command = [sys.executable, "-c", REFUSED_PROGRAM]
         ended = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=LIMIT, check=False)
         assert "ConnectionRefusedError: the broker has refused the login: Not authorized" in ended.stderr

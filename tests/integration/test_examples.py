@@ -217,6 +217,18 @@ def test_a_driver_on_another_node_is_replaced_after_a_crash_and_a_hang(tmp_path:
     assert len(pids - {machine.pid}) == 3
 
 
+def test_a_model_is_trained_although_the_node_of_its_server_is_killed() -> None:
+    lines = output_of("training", log_level="critical").splitlines()
+    killed = lines.index("killed the node of the parameter server")
+    before, after = (
+        [float(line.split()[-1]) for line in part if "loss" in line] for part in (lines[:killed], lines[killed:])
+    )
+    assert (len(before), len(after)) == (4, 8)
+    assert after[-1] < after[0] < before[-1] < before[0]  # it has gone on from its checkpoint
+    assert lines[-1].startswith("trained for 300 steps")
+    assert float(lines[-1].split()[-1].removesuffix("%")) > 95
+
+
 def test_django_jobs_wait_for_a_worker_and_are_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     manage = "django_jobs/manage"
     address = f"127.0.0.1:{free_port()}"
