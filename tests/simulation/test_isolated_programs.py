@@ -222,7 +222,7 @@ async def cause_fault(nodes: Cluster, cls: Any, rng: Random) -> Any:
     calling = asyncio.create_task(caller.run(call))
     await asyncio.sleep(1)
     if fault == "partition":
-        await nodes.partition([victim])
+        await nodes.partition([victim], [node for node in nodes.running if node is not victim])
         result = await calling
         await asyncio.sleep(30)
         await nodes.heal()

@@ -1,4 +1,4 @@
-"""Targets of the ordinary calls that have ``isolated=True``. The checks of calls and activations apply to them as well."""
+"""Targets of the ordinary calls that have ``isolated=True``. The checks of all other targets apply to them."""
 
 from __future__ import annotations
 
