@@ -33,6 +33,7 @@ from ..workers.dedicated.process import DedicatedProcess
 from ..workers.dedicated.requests import UNNUMBERED, PackedCall, Reply, reason_of
 from ..workers.execution import Dedication
 from ..workers.own_node.call_frames import CallReply
+from ..workers.packing.packer import travelled_classes
 from ..workers.payloads import Payload
 from . import actor_protocol as protocol
 from .context_requests import ContextRequests
@@ -63,6 +64,8 @@ class ActorProcess(LinkedProcess):
         self._close_seconds = CANCEL_TIMEOUT + self._host.supervision.stop_timeout_of(cell)
         self._context = ContextRequests(cell)
         self._has_started = False
+        self._sent_classes: list[type] = []
+        """Keeps those of the start alive, because the process refers to them without sending them back."""
         self._reply: Reply | None = None
         self._has_news: asyncio.Future[None] | None = None
         """What the running request awaits. It completes with a reply, and with the end of the process."""
@@ -96,6 +99,8 @@ class ActorProcess(LinkedProcess):
         )
         args, kwargs = ((), {}) if cell.spawn_state is None else (cell.spawn_state.args, cell.spawn_state.kwargs)
         call = self._pack("__init__", cell.actor_class.actor.cls, (facts, *args), kwargs)
+        self._sent_classes = travelled_classes()
+        self.process.classes = {}
         self._state = "open"  # Even after a failed start, it may have context managers to exit.
         await self._run_hook("on_start", protocol.START, call)
         if self._cause is not None or self.process.gone.done():

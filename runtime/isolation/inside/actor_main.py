@@ -23,7 +23,7 @@ from ....actors.context import Context
 from ....actors.methods import current_function
 from ...workers.dedicated.requests import PackedCall, reason_of
 from ...workers.own_node.node_line import ForwardedTurn, forwarded_turn
-from ...workers.packing.packer import Packer
+from ...workers.packing.packer import Packer, travelled_classes
 from ...workers.packing.variables import import_variables, setting_values
 from ...workers.payloads import Payload
 from ...workers.worker_main import WorkerMain
@@ -199,6 +199,8 @@ class ActorMain:
             self._type = type_of_copy(cls)
             facts, *args = packer.load(call[2])
             kwargs: dict[str, Any] = packer.load(call[3]) or {}
+        packer.classes = {}
+        packer.classes_of_node = frozenset(travelled_classes())
         self._name = facts.name
         self._caller.start(facts.carried_names)
 

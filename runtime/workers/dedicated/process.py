@@ -25,7 +25,7 @@ from ..output import log_levels, show
 from ..packing.carried_values import CarriedValuePacker
 from ..packing.functions import is_script
 from ..packing.packer import Packer
-from ..payloads import Payload
+from ..payloads import Classes, Payload
 from ..pool import EXIT_SECONDS, WorkerPool
 from .requests import (
     PROGRESS,
@@ -126,6 +126,8 @@ class DedicatedProcess:
         self._host = host
         self.packer = packer
         self.carried = CarriedValuePacker(variables_of(host.router.carry), packer.pack)
+        self.classes: Classes | None = None
+        """If it is set, a class that is sent by value is pickled only for the first call that has it."""
         self._numbers: dict[object, int] = {}
         """The functions that need to be sent only once."""
         self._delivered: set[int] = set()
@@ -158,7 +160,10 @@ class DedicatedProcess:
         payloads: list[Payload] = []
         try:
             for value in (None if number in self._delivered else function, args, kwargs or None):
-                payloads.append(None if value is None else self.packer.dump(value, is_argument=loads_kept).payload)
+                packed = (
+                    None if value is None else self.packer.dump(value, is_argument=loads_kept, classes=self.classes)
+                )
+                payloads.append(None if packed is None else packed.payload)
         except BaseException:
             self.discard(*payloads)
             raise
