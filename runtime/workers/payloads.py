@@ -47,6 +47,14 @@ def file_in(payload: Payload) -> str | None:
     return None
 
 
+def kept_in(payload: Payload) -> list[str]:
+    """Return the handles of the kept values that a payload refers to."""
+    if payload.__class__ is not list:
+        return []
+    handles: list[str] = payload[1:]
+    return handles
+
+
 class Proxy(NamedTuple):
     """Among the holds of a task, a manager's proxy in its arguments. It works only on the submitter's node."""
 

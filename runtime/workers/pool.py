@@ -298,6 +298,7 @@ class WorkerPool:
     def _on_ended(self, worker: ProcessWorker) -> None:
         self._workers.discard(worker)
         self._dedicated.discard(worker)
+        self.files.remove_partial(worker.pid)
         if worker in self._private_starters:
             self._private_starters.pop(worker).kill()
         if worker in self._idle.workers:

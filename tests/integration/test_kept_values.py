@@ -22,7 +22,7 @@ import numpy as np
 import psutil
 import pytest
 
-from ringcast import Kept, Labels, Local, Node, NodeConfig, Unreachable
+from ringcast import Kept, Labels, Local, Node, NodeConfig, Unreachable, WorkerLost
 from ringcast.runtime.workers.storage import neighbours
 from tests.released.check import RELEASES, extract
 from tests.unit.runtime.isolation.devices import device_on
@@ -294,3 +294,15 @@ async def test_a_call_that_waits_for_a_kept_value_is_not_overtaken(node: Node, o
         reader = await device.context.isolate(list)
         await asyncio.gather(reader.call(list.append, kept), reader.call(list.append, b""))
         assert await reader.call(lambda values: list(map(len, values))) == [5 << 20, 0]
+
+
+async def test_a_worker_that_is_killed_while_it_writes_a_result_leaves_no_file(node: Node) -> None:
+    def killed_when_the_file_is_full() -> Any:
+        from ringcast.runtime.workers.storage import files
+
+        vars(files)["seal"] = lambda path: os.kill(os.getpid(), signal.SIGKILL)
+        return np.ones(1 << 18)
+
+    with pytest.raises(WorkerLost, match="SIGKILL"):
+        await node.tasks(retries=0).submit(killed_when_the_file_is_full)
+    await until_clean(node)

@@ -25,7 +25,7 @@ from ..output import log_levels, show
 from ..packing.carried_values import CarriedValuePacker
 from ..packing.functions import is_script
 from ..packing.packer import Packer
-from ..payloads import Classes, Payload
+from ..payloads import Classes, Payload, kept_in
 from ..pool import EXIT_SECONDS, WorkerPool
 from .requests import (
     PROGRESS,
@@ -172,9 +172,8 @@ class DedicatedProcess:
     async def fetch_kept(self, call: PackedCall) -> None:
         """Bring the kept values of a call to this node, or raise `Unreachable`."""
         for payload in call:
-            if type(payload) is list:
-                for handle in payload[1:]:
-                    await self._host.task_service.fetch_file(handle)
+            for handle in kept_in(payload):
+                await self._host.task_service.fetch_file(handle)
 
     def pack_error(self, error: BaseException) -> Payload:
         """Copy an exception. This always succeeds, and needs no file."""

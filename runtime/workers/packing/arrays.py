@@ -54,7 +54,7 @@ class ArraySharing:
 
         shared = self._store_once(array, self._put)
         base = sys.modules["numpy"].ndarray
-        reduced = (base.view, (shared, type(array))) if _is_view(array) else (_same, (shared,))
+        reduced = (base.view, (shared, array.__class__)) if _is_view(array) else (_same, (shared,))
         # The calls of a batch get the same object, so under joblib's rule none may change it.
         return (_read_only, reduced) if _has_raw_data(array) else reduced
 
