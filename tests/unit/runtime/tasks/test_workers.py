@@ -235,6 +235,7 @@ async def test_cancelling_interrupts_and_then_kills(
 
 async def test_an_idle_worker_ends(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(idle, "IDLE_SECONDS", 0.01)
+    node._parts.workers.pool._idle.retire_all()  # Their timer was set for the former period.
     pid = await node.submit(os.getpid)
     await until(lambda: not psutil.pid_exists(pid))
 
