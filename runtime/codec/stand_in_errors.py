@@ -84,4 +84,8 @@ def _is_out_of_reach(name: str) -> bool:
     return not is_named and is_installed(package)
 
 
-copyreg.pickle(StandInType, lambda cls: (import_class, (importable_name(cls),)))
+def _reduce_stand_in(cls: type) -> Any:
+    return import_class, (importable_name(cls),)
+
+
+copyreg.pickle(StandInType, _reduce_stand_in)

@@ -101,7 +101,7 @@ def _is_dense(tensor: Any) -> bool:
 def _parts_of(tensor: Any) -> TensorParts:
     """Return the parts of a dense tensor. Their data is its own memory, if that is contiguous and on the CPU."""
     if tensor.__class__ is TensorData:
-        return cast("TensorParts", tensor.parts)
+        return tensor.parts
     requires_grad = tensor.requires_grad and tensor.is_leaf
     flat = tensor.detach().resolve_conj().resolve_neg().contiguous().cpu()
     return TensorParts(str(tensor.dtype), list(tensor.shape), requires_grad, _memory_of(flat))

@@ -256,7 +256,7 @@ def _has_stored_instances(cls: type[Any]) -> bool:
     """Return whether the instances of a class that is no record can be stored."""
     if cls in OF_TYPE or cls in CONTAINERS or cls in (bytearray, PurePath, *_OTHER_COLLECTIONS):
         return True
-    if derives(cls, "numpy", "ndarray") or issubclass(cls, BaseException):
+    if derives(cls, "numpy", "ndarray") or derives(cls, "torch", "Tensor") or issubclass(cls, BaseException):
         return True
     if adapter_of(cast("Any", cls)) is None:
         # A subclass of a scalar can be pickled, and a plain value lacks its methods.

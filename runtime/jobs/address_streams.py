@@ -11,6 +11,7 @@ from ringcast.errors import WrongArguments
 
 from ...actors.run_handle import AT_ONCE, WITH_STATUS
 from ..activation.messages.envelope import Envelope
+from ..codec.deferred_imports import with_imports_in_thread
 from ..durable.workflows.handles.streams import BATCH_EVENTS
 from ..durable.workflows.history.event_log import Follower, read_page
 from .found_job import FoundJob, JobFinder
@@ -76,15 +77,17 @@ async def follow_items(finder: JobFinder, request: Envelope) -> AsyncGenerator[A
             pages += len(keys)
             events = follower.read([event for key in keys for event in read_page(found[key])])
             for batch in batched(events, BATCH_EVENTS, strict=False):
-                yield [[position, step, item is None, _decoded(finder, item)] for position, step, item in batch]
+                yield [[position, step, item is None, await _decoded(finder, item)] for position, step, item in batch]
         if job.status in ENDED:
             yield job.status if option == WITH_STATUS else None
             return
         job = await _next_state(finder, job, pages=pages)
 
 
-def _decoded(finder: JobFinder, item: bytes | None) -> object:
-    return None if item is None else finder.codec.unpack_stored(item, value_at=0)[0]
+async def _decoded(finder: JobFinder, item: bytes | None) -> object:
+    if item is None:
+        return None
+    return await with_imports_in_thread(lambda: finder.codec.unpack_stored(item, value_at=0)[0])
 
 
 async def _next_state(finder: JobFinder, job: FoundJob, *, pages: int | None = None, hears: bool = False) -> FoundJob:

@@ -28,6 +28,7 @@ from ..activation.messages.delivery import WorkflowReplyTarget
 from ..activation.messages.envelope import Envelope
 from ..activation.tasks.handler_tasks import cancel_tasks
 from ..activation.turns.carry import current_values, names_of, variables_of
+from ..codec.deferred_imports import with_imports_in_thread
 from ..durable.rows.printable import printable
 from ..durable.turn.stored_errors import TEXT_MAX, is_final_fatal
 from ..durable.workflows.history.event_feed import encode_item
@@ -212,7 +213,7 @@ class JobAttempt:
             if call is None:
                 return _HANDED_BACK  # It has just been cancelled or erased.
         try:
-            args, kwargs = self.function.arguments(call)
+            args, kwargs = await with_imports_in_thread(self.function.arguments, call)
         except Exception as error:
             if grant.has_other_host:  # In a deployment, that may have the code which has enqueued it.
                 return _FOR_ANOTHER_HOST

@@ -9,6 +9,7 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallTimeout, CodecError, R
 
 from ...actors.run_handle import DELIVERY_IS_SLOWED, ID_MAX, RunStatus
 from ..activation.messages.idempotency import IdempotentCall
+from ..codec.deferred_imports import with_imports_in_thread
 from ..durable.rows.row_names import row_id
 from ..durable.turn.stored_errors import mark_final, rebuild_error
 from ..durable.workflows.handles.lookup import key_prefix_of
@@ -177,7 +178,7 @@ class JobFinder:
         if record.status != DONE:
             return None, mark_final(rebuild_error(decode(outcome), self.codec))
         try:
-            [result] = self.codec.unpack_stored(outcome, value_at=0)
+            [result] = await with_imports_in_thread(lambda: self.codec.unpack_stored(outcome, value_at=0))
             stamp = self.function.result_stamp
             return stamp.fitted(result, record.result_stamp, f"the job {cell.name}", self.codec.field_history), None
         except CodecError as error:

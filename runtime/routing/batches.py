@@ -82,6 +82,8 @@ def _guess_bytes(item: object) -> int:
             parts += islice(part.values() if kind is dict else part, _PARTS_SEEN // 4)
         elif kind is memoryview or kind.__name__ == "ndarray":
             size += part.nbytes
+        elif kind.__name__ == "Tensor" and kind.__module__ == "torch":
+            size += part.numel() * part.element_size()
         elif kind not in _NUMBERS and not issubclass(kind, type):  # a record's referents are its fields and its class
             parts += referents(part)
     return size

@@ -86,7 +86,7 @@ def plain(value: object, format_bytes: Callable[[Any], str] = str) -> Any:
         return format_bytes(value)
     if isinstance(value, memoryview):
         return format_bytes(value.tobytes())
-    if derives(cls, "numpy", "ndarray"):
+    if derives(cls, "numpy", "ndarray") or derives(cls, "torch", "Tensor"):
         return plain(cast("Any", value).tolist(), format_bytes)
 
     registration = registered(cls)
@@ -183,7 +183,7 @@ def _simplify(value: Any, cls: type[Any]) -> object:
         return _fields_of(value, [field.name for field in dataclasses.fields(cls)])
     if derives(cls, "msgspec", "Struct"):
         return _fields_of(value, cls.__struct_fields__)
-    if derives(cls, "numpy", "ndarray") or derives(cls, "numpy", "generic"):
+    if derives(cls, "numpy", "ndarray") or derives(cls, "numpy", "generic") or derives(cls, "torch", "Tensor"):
         native = value.tolist()
         return float(value) if type(native) is cls else native  # A ``longdouble`` returns itself.
     if isinstance(value, Mapping):

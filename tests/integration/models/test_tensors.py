@@ -18,6 +18,7 @@ import pytest
 
 from ringcast import Actor, Client, CodecError, DurableActor, Node, NodeConfig, job
 from ringcast.runtime.codec.extensions import Code
+from ringcast.runtime.durable.rows.json_forms import json_text
 from tests.unit.runtime.codec.samples import extension, make_codec
 from tests.unit.runtime.places import LOCAL, REMOTE, a_place, new_cluster
 
@@ -235,6 +236,12 @@ def test_what_the_former_recipe_has_stored_opens_without_it() -> None:
     data = msgpack.ExtType(int(Code.NDARRAY), msgpack.packb(array))
     stored = extension(Code.REGISTERED, ["torch.Tensor", ["bfloat16", [1, 2], data]])
     check(make_codec(allow_pickle=False).unpack_stored(stored), sent)
+
+
+def test_a_stored_tensor_is_a_list_in_json() -> None:
+    assert json_text({"weights": torch.tensor([[1.5, 2]], dtype=torch.bfloat16)}) == json_text(
+        {"weights": [[1.5, 2.0]]}
+    )
 
 
 def contact(node: Node) -> list[str]:
