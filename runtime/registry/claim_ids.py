@@ -20,6 +20,7 @@ from .rows import RegistryRow
 
 _SUFFIXES = {None: "", True: " ends", False: " stays"}
 _UNNAMED_CHILD = re.compile(r"(.+) ([0-9a-f]+) [0-9a-f]+( ends| stays)", re.DOTALL)
+_ANY_SPAWN = re.compile(r"(.+?) ([0-9a-f]+) [0-9a-f]+(?: ends| stays| @.*)?", re.DOTALL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +29,8 @@ class ParentActivation:
 
     Attributes:
         host: The node incarnation on which it ran. It cannot have moved from there without stopping the child.
-        ends_child: Whether the child ends if that node is lost. It does not if the parent is temporary or node-local,
-            and then passes to the root.
+        ends_child: Whether the child ends if that node is lost. It does not if the parent has a name, and is
+            temporary or node-local. The child then passes to the root, unless it is temporary itself.
     """
 
     host: Identity
@@ -52,6 +53,12 @@ def is_claim_of(claim: str, spawner: Identity) -> bool:
     """Return whether a node incarnation has made the spawn with this id."""
     node, incarnation = spawner
     return claim.startswith(f"{node} {incarnation:x} ")
+
+
+def spawner_of(row: RegistryRow) -> Identity | None:
+    """Return the node incarnation that has spawned a row's actor; None if that was lost when it was brought back."""
+    match = _ANY_SPAWN.fullmatch(row.claim)
+    return None if match is None else (match[1], int(match[2], 16))
 
 
 def parent_activation_of(row: RegistryRow) -> ParentActivation | None:

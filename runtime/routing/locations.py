@@ -31,7 +31,8 @@ class LocationCache:
         self._classes = classes
         self._locations: OrderedDict[tuple[str, Any], Identity] = OrderedDict()
         """The node id and the incarnation of each actor's node."""
-        self._stopped: OrderedDict[tuple[str, Any], None] = OrderedDict()
+        self._stopped: OrderedDict[tuple[str, Any], str | None] = OrderedDict()
+        """The actors without a row that have ended here, each with the failure of its start, if any."""
 
     def node_of(self, name: str, key: Any, hint: str) -> str | None:
         """Return the id of the member that probably runs an actor, or None if a lookup is needed.
@@ -67,11 +68,15 @@ class LocationCache:
         """Return whether an actor has an entry, even one for a node that has left the cluster."""
         return (name, key) in self._locations
 
-    def record_stop(self, name: str, key: Any) -> None:
+    def record_stop(self, name: str, key: Any, start_failure: str | None = None) -> None:
         """Record that a local actor without a registry row or a reusable name has stopped."""
-        self._stopped[name, key] = None
+        self._stopped[name, key] = start_failure
         if len(self._stopped) > STOPPED_MAX:
             self._stopped.popitem(last=False)
+
+    def start_failure_of(self, name: str, key: Any) -> str | None:
+        """Return the error with which such an actor has ended before it had started, if that is known."""
+        return self._stopped.get((name, key))
 
     def has_stopped(self, name: str, key: Any) -> bool:
         """Return whether a local actor has stopped and its name cannot be reused."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator
 from typing import Any
 
+from ....actors.supervision import TEMPORARY
 from .child_record import MAY_RUN, ChildPhase, ChildRecord
 
 
@@ -58,6 +59,11 @@ class ChildRoster:
         """Return whether this activation of the supervisor, or an earlier one, is known to have declared a child."""
         record = self._records.get(child)
         return record is not None and record.is_declared is True
+
+    def is_unnamed_temporary(self, child: Hashable) -> bool:
+        """Return whether a child is known, was spawned without a name, and never restarts."""
+        record = self._records.get(child)
+        return record is not None and not record.is_named and record.restart is TEMPORARY
 
     def is_named(self, child: Hashable) -> bool:
         """Return whether a child is named, and so keeps running when its supervisor moves to another node."""

@@ -45,9 +45,9 @@ class ActorDevices:
 
     def need_of_row(self, row: RegistryRow) -> DeviceNeed | None:
         """Return what the actor of a row needs."""
-        return self._need_of(self._host.classes.named(row.type_name), row.spec)
+        return self.need_of(self._host.classes.named(row.type_name), row.spec)
 
-    def _need_of(self, actor_class: HostedClass, spec: bytes) -> DeviceNeed | None:
+    def need_of(self, actor_class: HostedClass, spec: bytes) -> DeviceNeed | None:
         """Return what an actor needs. Its class may have got a `Device` since the spec was made."""
         of_class = rules_of(actor_class.actor.options.placement).device if actor_class.is_here else None
         try:
@@ -64,7 +64,7 @@ class ActorDevices:
         """
         if not self._devices.sizes and not may_need_device(row.spec):
             return None  # This saves decoding the spec in the usual case.
-        need = self._need_of(actor_class, row.spec)
+        need = self.need_of(actor_class, row.spec)
         if need is None:
             return None
         wish = _wish(row.type_name, row.path, row.claim, need)
@@ -81,7 +81,7 @@ class ActorDevices:
         held = None if state.device is None else state.device.wish.need
         if not self._devices.sizes and not may_need_device(state.spec):
             return False
-        return self._need_of(cell.actor_class, state.spec) != held
+        return self.need_of(cell.actor_class, state.spec) != held
 
     def cell_removed(self, cell: Cell) -> None:
         """Give up the device of a spawned actor that has left this node."""

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
@@ -14,9 +15,12 @@ from ....actors.ref import ActorRef, display, require_ref
 from ...activation.lifecycle.life import EndReason
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
+from ..child_events import ChildEvent
+from ..spawn_state import children_of
 from .departures import REPORT_TIMEOUT
 
 if TYPE_CHECKING:
+    from ...activation.cell import Cell
     from ...activation.host import Host
     from ..actor_ids import ActorId
     from ..supervision import Supervision
@@ -62,25 +66,45 @@ class ActorStopper:
             order = rpc.STOP_CHILD(target._type_name, target._key, supervisors_reason, True)
         await self._stop_spawned(target, order, is_by_supervisor=supervisors_reason is not None)
 
+    async def stop_temporary_child(self, parent: Cell, child: ActorRef) -> None:
+        """Stop an unnamed temporary child for its parent. The reply stands for the child's report of its end."""
+        order = rpc.STOP_CHILD(child._type_name, child._key, "stopped", True)
+
+        async def stop_and_forget(*, is_by_supervisor: bool) -> None:
+            await self._stop_spawned(child, order, is_by_supervisor=is_by_supervisor)
+            children = children_of(parent)
+            if children is not None:
+                self._supervision.report_handler.handle_event(parent, children, child, ChildEvent.GONE, "stopped")
+
+        try:
+            await stop_and_forget(is_by_supervisor=False)
+        except CallError, asyncio.CancelledError:
+            if self._host.ended is None:  # The order may have arrived, and the child then reports nothing.
+                self._host.background(stop_and_forget(is_by_supervisor=True))
+            raise
+
     async def _stop_spawned(self, ref: ActorRef, order: rpc.RpcRequest[bool | None], *, is_by_supervisor: bool) -> None:
         """Send the order to the actor's last known node, and follow the actor until some node has stopped it."""
         node = self._registry.known_host(ref)
         last_tried: str | None = None
+        has_answered = True
 
         async def attempt() -> TryAgain | None:
-            nonlocal node, last_tried
+            nonlocal node, last_tried, has_answered
             if node is None or node == last_tried:
                 # The leader of the row ends an actor that waits for a node, since no node could.
                 host, _ = await self._registry.find(ref._type_name, ref._key, or_end=True)
-                if host is None:  # the actor has ended
+                if host is not None:
+                    node, _ = host
+                elif node is None or has_answered or not self._supervision.relatives.may_run_without_row(ref, node):
                     if not is_by_supervisor:
                         await self._record_stop_of_name((ref._type_name, ref._key))
-                    return None
-                node, _ = host
+                    return None  # the actor has ended
                 if node == last_tried:  # the leader does not know yet that the actor has left that node
                     await self._host.wait_for_view(RETRY_DELAY)
             is_second_try = node == last_tried
             last_tried = node
+            has_answered = False
             try:
                 was_there = await self._node_calls.call(node, order) is not None
             except CallError as error:
@@ -91,6 +115,7 @@ class ActorStopper:
                 if is_second_try or not isinstance(error, Unreachable):
                     raise
                 return TryAgain(LEAVE_DELAY)  # the node may be leaving, and the actor is then found elsewhere
+            has_answered = True
             return None if was_there else AT_ONCE
 
         await self._node_calls.repeat(attempt, RETRY_DELAY, despite=())

@@ -1,7 +1,7 @@
 """On a child's node: reports the child's events to its supervisor, wherever that runs.
 
 If the supervisor has ended or does not know the child, the child becomes an *orphan*: this node's root supervises it,
-until a parent claims it again.
+until a parent claims it again. A child that has started without a row ends instead.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
+from ...activation.lifecycle.life import FENCED
 from ...registry.messages import BATCH
 from ...transport import rpc
 from ..child_events import ChildEvent
@@ -50,6 +51,8 @@ class ChildReports:
         if parent is None or state.is_orphan or self._relatives.is_here(parent):
             self.report(cell, ChildEvent.UP)
             return
+        if state.spawner is not None:
+            return  # No sibling waits for an unnamed temporary child, so its parent need not know.
         # Siblings that come up together share one request.
         batch = self._unsent_ups.get(parent)
         if batch is not None and len(batch) < BATCH:
@@ -130,6 +133,10 @@ class ChildReports:
             self._report_to_root(cell, event, reason)
             return None
         if not self._relatives.is_here(parent):
+            # Its parent learns of such an end from the reply to its order, or from the next view.
+            is_known = state.placement is not None and (state.is_stopped_by_parent or reason == FENCED)
+            if event == ChildEvent.GONE and is_known:
+                return None
             return self._host.background(self._send(parent, cell, event, reason))
         if not supervision.report_handler.deliver(parent, cell.me, event, reason):
             self._make_orphan(cell, event)
@@ -166,6 +173,9 @@ class ChildReports:
         state = require_spawn_state(cell)
         has_left = event == ChildEvent.GONE or cell.actor_class.cells.get(cell.key) is not cell
         if state.is_orphan or has_left:
+            return
+        if state.placement is not None:  # It has no name by which a parent could claim it again.
+            self._node_calls.post(self._host.node_id, rpc.STOP(cell.actor_class.name, cell.key))
             return
         state.is_orphan = True
         self._host.log.warning("an actor's supervisor is gone: the root supervises the actor now", actor=cell.name)
