@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from . import mass_loss, spreading
+from . import mass_loss, spreading, unnamed
 from .story import check
 
 pytestmark = [pytest.mark.slow, pytest.mark.thorough]
@@ -28,3 +28,8 @@ def test_leaves_spread_evenly_and_the_tree_stays_what_the_model_says(seed: int) 
 @pytest.mark.parametrize("seed", [4, 635166752])
 def test_actors_run_once_after_three_or_more_hosts_are_lost_at_once(seed: int) -> None:
     mass_loss.check(seed)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_unnamed_children_are_what_the_model_says_and_leave_no_orphan(seed: int) -> None:
+    unnamed.check(seed)
