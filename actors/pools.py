@@ -57,7 +57,8 @@ class PoolAccess(SharedAccess):
             per_node: Instead of `size`, the number of actors to keep on every node that hosts the class and has the
                 `Labels` of `on`, as nodes come and go. With a `Device`, a node gets only as many as fit.
             name: A cluster-wide name. If a pool of this class and name exists, its ref is returned instead. It gets
-                this call's arguments, size and options once no running process asks for its present ones.
+                this call's arguments, size and options once no running process asks for its present ones. Without
+                a name, the pool ends when this node leaves or is lost, unless the node has served.
             on: Where to run each actor. By default they are spread evenly, least loaded nodes first.
             route: How a calling node chooses the actor.
 

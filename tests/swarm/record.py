@@ -56,6 +56,17 @@ class Life:
         return f"<on {self.process} from {self.born:.4f} to {self.stopped and round(self.stopped, 4)}>"
 
 
+@dataclass(slots=True)
+class CrewMember:
+    """One activation of `crews.Deckhand`. `hired_by` is the number of the activation that has spawned it, if any."""
+
+    process: str
+    hired_by: int | None
+    beat: float
+    """When its timer last fired."""
+    is_stopped: bool = False
+
+
 class Seen(NamedTuple):
     """A handler's current span."""
 
@@ -576,6 +587,7 @@ class Record:
         self.victims: dict[str, Victim] = {}
         self.children: dict[str, bool | None] = {}
         """By name: whether a child has to run, or None if its parent's answer was lost."""
+        self.crew: list[CrewMember] = []
         self.missed_children: list[str] = []
         self.second_copies: list[str] = []
         """The lookups of declared children that have returned None."""

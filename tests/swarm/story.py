@@ -29,6 +29,7 @@ from .workload import (
     calls,
     chats,
     checkpoints,
+    crews,
     devices,
     echoes,
     ends,
@@ -118,6 +119,7 @@ def _hosts() -> list[str]:
     hosts = [*HOSTS, checkpoints.__name__] if "checkpoints" in record.on else HOSTS
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
+    hosts = [*hosts, crews.__name__] if "crews" in record.on else hosts
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
     hosts = [*hosts, isolated_actors.__name__] if "isolated_actors" in record.on else hosts
     hosts = [*hosts, job_functions.__name__] if record.on & {"functions", "fleet", "job_backlogs"} else hosts

@@ -37,6 +37,7 @@ FEATURES = {
     "reminders": 0.5,
     "trees": 0.5,
     "lookups": 0.5,  # of the children of "trees"
+    "crews": 0.4,  # unnamed children
     "watches": 0.5,
     "stops": 0.25,
     "rebalance": 0.4,  # for the spawned actors

@@ -15,7 +15,7 @@ activation that spawned them.
 
 The registry finds a node for a child that has lost its own. It also restarts a lost supervisor, which then takes over
 its living children. If the registry no longer knows a supervisor, its children keep running under the root, as
-*orphans*, until they are spawned again by name.
+*orphans*, until they are spawned again by name. Unnamed children end instead; see `spawning.lost_spawners`.
 
 | On the child's node | On the supervisor's node |
 | --- | --- |

@@ -1,13 +1,11 @@
-"""The actors of generated trees of unnamed children. As a program, a node that hosts them until it is ended.
+"""The actors of generated trees of unnamed children. `serve` runs a node that hosts them.
 
 Nodes of the release before run this file too, so it imports nothing else of the tests.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
-import sys
 from typing import Any
 
 from ringcast import PERMANENT, TEMPORARY, TRANSIENT, Actor, Labels, Local, Node, NodeConfig, Seeds, props
@@ -56,10 +54,6 @@ async def serve(cluster: str, label: str, *seeds: str) -> None:
     config = NodeConfig(task_slots=0, job_workers=0)
     discovery = [Seeds(list(seeds))] if seeds else []
     options: dict[str, Any] = {"cluster": cluster, "listen": "127.0.0.1:0", "labels": {"at": label}, "config": config}
-    async with Node(discovery=discovery, hosts=[Twig, TwigCensus], **options) as node:
+    async with Node(discovery=discovery, hosts=[__name__], **options) as node:
         print(node.id, node.address, flush=True)
         await node.serve_forever()
-
-
-if __name__ == "__main__":
-    asyncio.run(serve(*sys.argv[1:]))

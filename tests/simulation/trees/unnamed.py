@@ -163,7 +163,8 @@ async def tell_story(rng: Random, history: list[str]) -> None:
         await first.run(lambda _: orchard.fell())
         await asyncio.sleep(1)
         assert await first.run(lambda _: orchard.compare()) == 0
-        assert [node.stats()["register_rows"] for node in c.running] == [0] * len(c.running)
+        rows = [row for node in c.running for row in node.node._parts.registry.held_rows()]
+        assert [row.path for row in rows if row.ended is None] == []
         await first.run(lambda _: orchard.watches.aclose())
 
 

@@ -71,4 +71,14 @@ def watches() -> Iterator[Violation]:
                 yield Violation("watcher-told-of-living", evidence)
 
 
-CHECKS = (children, watches)
+def orphans() -> Iterator[Violation]:
+    beating = {number for number, member in enumerate(record.crew) if member.beat > record.now - 2.5}
+    for number in sorted(beating):
+        member = record.crew[number]
+        if member.is_stopped:
+            yield Violation("unnamed-child:stopped", member)
+        elif member.hired_by is not None and member.hired_by not in beating:
+            yield Violation("unnamed-child:orphan", f"{member} of {record.crew[member.hired_by]}")
+
+
+CHECKS = (children, orphans, watches)
