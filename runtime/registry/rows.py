@@ -9,6 +9,7 @@ The first segment of an actor's path selects the partition, so a whole supervisi
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
@@ -25,6 +26,8 @@ RowId = tuple[str, str]
 
 Version = tuple[int, int]
 """The number of the view in which a row was written, and the leader's write counter."""
+
+_RANDOM_NAME = re.compile("[0-9a-f]{12}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,6 +204,12 @@ def notes_from_wire(parts: Sequence[Any] | None) -> Notes:
         return NONE
     removed, watching = parts
     return Notes(tuple(removed), tuple((name, key, hint) for name, key, hint in watching))
+
+
+def may_lack_row(key: Any) -> bool:
+    """Return whether a spawned actor's key may be that of an unnamed one. Only its node can say that it has ended."""
+    _, path = key
+    return _RANDOM_NAME.fullmatch(path.rpartition("/")[2]) is not None
 
 
 def partition_of_row(row_id: RowId) -> int:

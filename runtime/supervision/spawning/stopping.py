@@ -13,6 +13,7 @@ from ringcast.errors import NOT_SENT, CallError, CallTimeout, Unreachable
 
 from ....actors.ref import ActorRef, display, require_ref
 from ...activation.lifecycle.life import EndReason
+from ...registry.rows import may_lack_row
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
 from ..child_events import ChildEvent
@@ -96,10 +97,10 @@ class ActorStopper:
                 host, _ = await self._registry.find(ref._type_name, ref._key, or_end=True)
                 if host is not None:
                     node, _ = host
-                elif node is None or has_answered or not self._supervision.relatives.may_run_without_row(ref, node):
+                elif node is None or has_answered or node not in self._host.members or not may_lack_row(ref._key):
                     if not is_by_supervisor:
                         await self._record_stop_of_name((ref._type_name, ref._key))
-                    return None  # the actor has ended
+                    return None  # The actor has ended: it has no row, and no silent node can have it without one.
                 if node == last_tried:  # the leader does not know yet that the actor has left that node
                     await self._host.wait_for_view(RETRY_DELAY)
             is_second_try = node == last_tried

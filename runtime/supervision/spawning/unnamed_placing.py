@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from ...routing.node_calls import NodeCalls
     from ..supervision import Supervision
 
-_RANDOM_NAME = re.compile("[0-9a-f]{12}")
-
 _WantedLabels = tuple[tuple[str, str], ...]
 
 
@@ -117,6 +115,10 @@ class UnnamedPlacer:
 
     def _needs_row(self, actor_class: HostedClass, node: str, restart: Restart, parent: Cell | None) -> bool:
         """Return whether an unnamed actor that is to start on `node` needs a row."""
+        if self._host.classes.has_old_members:
+            return True  # A node of 0.12 takes an actor without a row for ended, once a request fails. Until 0.14.
+        if not self._node_calls.can_call(node, rpc.START_WITHOUT_ROW):
+            return True  # One of the nodes has a limited credential, and the registry knows what follows from that.
         if actor_class.supervises:
             return True  # Its children are looked up by name, through its row.
         if node == self._host.node_id:
@@ -124,10 +126,7 @@ class UnnamedPlacer:
                 parent is not None and takes_children_along(parent) and not actor_class.actor.options.rebalance
             )
             return not never_moves
-        if restart is not TEMPORARY or not self._node_calls.can_call(node, rpc.START_WITHOUT_ROW):
-            return True
-        is_of_last_release = release_of(self._host.members[node]) < THIS_RELEASE  # Until 0.14.
-        return is_of_last_release or self._node_calls.peers.has_expired_certificate(node)
+        return restart is not TEMPORARY or self._node_calls.peers.has_expired_certificate(node)
 
 
 def takes_children_along(parent: Cell) -> bool:
@@ -150,9 +149,3 @@ def new_actor_key(parent: Cell | None, name: str | None) -> tuple[str, str]:
         _, parent_path = parent.key
     last_segment = os.urandom(6).hex() if name is None else name
     return SPAWNED, f"{parent_path}/{last_segment}"
-
-
-def may_lack_row(key: Any) -> bool:
-    """Return whether a spawned actor's key may be that of an unnamed one. Only its node can say that it has ended."""
-    _, path = key
-    return _RANDOM_NAME.fullmatch(path.rpartition("/")[2]) is not None

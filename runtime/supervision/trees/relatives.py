@@ -10,7 +10,6 @@ from ringcast.errors import NOT_SENT, CallError, NodeStopped
 
 from ....actors.ref import SPAWNED, ActorRef, display
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
-from ..spawning.unnamed_placing import may_lack_row
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -62,10 +61,6 @@ class RelativeLocator:
             return classes.owner_or_none(classes.named(ref._type_name), ref._key)
         return self._registry.known_host(ref)
 
-    def may_run_without_row(self, ref: ActorRef, node: str) -> bool:
-        """Return whether an actor of which the registry knows nothing may still run on a node that has not answered."""
-        return ref._node is not None and node in self._host.members and may_lack_row(ref._key)
-
     def node_for_batch(self, ref: ActorRef, method: RpcMethod[..., Any]) -> str | None:
         """Return an actor's node if that is a connected peer which supports `method`, a request about several actors.
 
@@ -114,23 +109,19 @@ class RelativeLocator:
             The answer; None if the actor has ended, or once `is_obsolete()` is true.
         """
         node = ""
-        has_answered = True
 
         async def attempt() -> R | TryAgain | None:
-            nonlocal node, has_answered
+            nonlocal node
             last_tried = node
             try:
                 node = await self.locate(ref, afresh=bool(last_tried))
             except CallError:
-                if has_answered or not self.may_run_without_row(ref, node):
-                    return None
+                return None
             if is_obsolete():
                 return None
             if node == last_tried:  # the leader does not know yet that the actor has left that node
                 await self._host.wait_for_view(STALE_DELAY)
-            has_answered = False
             answer = await self._node_calls.call(node, request)
-            has_answered = True
             return AT_ONCE if answer is None else answer
 
         return await self._node_calls.repeat(attempt, RETRY_DELAY)

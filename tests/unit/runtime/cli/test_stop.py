@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, ActorStopped, CallError, ChildSpec, Labels, Node, Supervisor, props, submit
+from ringcast import TEMPORARY, Actor, ActorStopped, CallError, ChildSpec, Labels, Node, Supervisor, props, submit
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import Place, gates, new_cluster, raised
 
@@ -52,6 +52,16 @@ async def test_a_spawned_actor_ends_permanently(place: Place, tmp_path: Path, mo
     assert await command(place, "Cook(/ann)") == (1, found | {"node": None, "stopped": False})
     [entry] = [one for one in map(json.loads, log.read_text().splitlines()) if one["event"] == "actor stopped"]
     assert (entry["actor"], entry["node"], "@" in entry["by"]) == ("stop.Cook(/ann)", place.owner.id, True)
+
+
+async def test_an_actor_without_a_row_is_shown_and_stopped(place: Place) -> None:
+    cook = await place.node.spawn(props(Cook, "ann"), restart=TEMPORARY)
+    await cook.name()
+    tree = await invoke("tree", f"--node={place.node.address}", f"--cluster={place.node.cluster}", "--json")
+    [row] = json.loads(tree.stdout)["tree"]
+    found = {"actor": row["actor"], "node": place.owner.id, "stopped": True, "state": "absent"}
+    assert await command(place, row["actor"]) == (0, found)
+    assert isinstance(await raised(cook.name()), ActorStopped)
 
 
 async def test_an_actor_that_waits_for_a_node_ends(place: Place) -> None:

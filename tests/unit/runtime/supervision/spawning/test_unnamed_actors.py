@@ -45,6 +45,9 @@ class Hand(Actor, expose=True):
     async def cards(self) -> Any:
         return self._cards
 
+    async def take(self, cards: Any) -> None:
+        self._cards = cards
+
     async def fail(self) -> None:
         raise LookupError("as planned")
 
@@ -69,6 +72,9 @@ class SavedEmployer(DurableActor[int]):
     async def hire(self) -> Any:
         self.state += 1
         return await self.context.spawn(props(Hand), restart=TEMPORARY)
+
+    async def deal(self, hand: Any) -> None:
+        self.context.send(hand.take, "ace")
 
 
 def rows(c: Cluster) -> float:
@@ -233,6 +239,22 @@ async def test_a_silent_node_is_not_taken_for_the_end_of_its_actor() -> None:
 
 
 @simulated
+async def test_a_sent_message_is_repeated_to_an_actor_without_a_row() -> None:
+    async with cluster(2) as c:
+        (other,) = await add_labelled(c, "x")
+        first = c.node(0)
+        hand = await first.spawn(props(Hand), restart=TEMPORARY, on=Labels(at="x"))
+        dealer = next(ref for key in range(100) if c.owner(ref := first.ref(SavedEmployer, key)) is first)
+        await c.cut(first, other)
+        await dealer.deal(hand)
+        await asyncio.sleep(0.2)
+        await c.reset(first, other)
+        await c.heal()
+        await asyncio.sleep(30)
+        assert await hand.cards() == "ace"
+
+
+@simulated
 async def test_an_actor_whose_spawn_has_timed_out_is_stopped() -> None:
     async with cluster(2, config=NodeConfig(ask_timeout=1.0)) as c:
         (other,) = await add_labelled(c, "x")
@@ -271,6 +293,20 @@ async def test_unnamed_actors_and_pools_end_with_a_spawner_that_never_served(end
         await asyncio.sleep(5)
         assert hands(c) == (10 if has_served else 3)
         assert sum(node.stats()["register_rows"] for node in c.running) == 3 * (11 if has_served else 4)
+
+
+@simulated
+async def test_a_script_that_was_away_does_not_bring_its_unnamed_pool_back() -> None:
+    async with cluster(3) as c:
+        script = await c.add(_is_script=True)
+        await c.settled()
+        await script.pool(props(Hand), size=3)
+        await c.suspend(script)
+        await asyncio.sleep(30)
+        assert hands(c) == 0
+        await c.resume(script)
+        await asyncio.sleep(60)
+        assert hands(c) == 0
 
 
 @pytest.mark.parametrize("end", ["leave", "kill"])
