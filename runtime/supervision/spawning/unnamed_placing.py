@@ -10,15 +10,13 @@ host. If that host has gone by then, the leader simply chooses another.
 from __future__ import annotations
 
 import os
-import re
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from ....actors.placement import Labels, LeastLoaded, Near, Placement, Ring, rules_of
 from ....actors.ref import SPAWNED, spawned_path
 from ....actors.supervision import TEMPORARY, Restart
 from ....discovery.partitions.ring import key_hash, partition_of
 from ....discovery.partitions.weights import weight_of
-from ....discovery.window import THIS_RELEASE, release_of
 from ...transport import rpc
 from ..rules.dealing import HostRotation
 from ..spawn_state import spawn_state_of

@@ -74,7 +74,7 @@ class SavedEmployer(DurableActor[int]):
         return await self.context.spawn(props(Hand), restart=TEMPORARY)
 
     async def deal(self, hand: Any) -> None:
-        self.context.send(hand.take, "ace")
+        await self.context.send(hand.take, "ace")
 
 
 def rows(c: Cluster) -> float:
