@@ -212,6 +212,21 @@ async def test_it_is_keyed_spawned_and_pooled(node: Node) -> None:
     assert (await pool.who())[4] == 0
 
 
+class Tutor(Actor):
+    async def teach(self, is_temporary: bool) -> int:
+        pupil = await self.context.spawn(props(Learner, 10), restart=TEMPORARY if is_temporary else ringcast.PERMANENT)
+        total = await pupil.add(1)
+        await self.context.stop(pupil)
+        with pytest.raises(ActorStopped):
+            await pupil.add(1)
+        return total
+
+
+@everywhere()
+async def test_it_is_an_unnamed_child(node: Node) -> None:
+    assert [await node.ref(Tutor, 1).teach(is_temporary) for is_temporary in (True, False)] == [11, 11]
+
+
 class Team(Supervisor, supervision=QUICKLY):
     def children(self) -> list[ChildSpec]:
         return [ChildSpec(props(Learner, 5), "first")]
