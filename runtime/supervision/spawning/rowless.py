@@ -18,13 +18,11 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, CallTimeout, Co
 
 from ....actors.placement import Local
 from ....actors.ref import ActorRef, display
-from ....actors.supervision import TEMPORARY
 from ...registry.rows import RegistryRow
-from ...registry.specs import NO_ARGUMENTS, pack_spec, placement_in
+from ...registry.specs import NO_ARGUMENTS, pack_spec
 from ...routing.node_calls import AT_ONCE, FIRST_RETRY, NodeCalls, TryAgain
 from ...transport import rpc
-from ..spawn_state import SpawnState, spawn_state_of
-from .arguments import arguments_in
+from ..spawn_state import spawn_state_of
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -127,7 +125,6 @@ class RowlessActors:
     ) -> int:
         """Start an actor, unless an earlier copy of the request has. This never waits, so no stop can overtake it."""
         host = self._host
-        hosting = self._supervision.hosting
         actor_class = host.classes.named(type_name)
         if key in actor_class.cells or self._registry.locations.has_stopped(type_name, key):
             return _Answer.STARTED.value
@@ -141,15 +138,11 @@ class RowlessActors:
             actor_class = host.classes.learn(type_name, blob)
             if not actor_class.is_here:
                 return _Answer.LACKS_CLASS.value
-            args, kwargs = arguments_in(host.codec, spec)
-            placement = placement_in(host.codec, spec)
+            if self._supervision.devices.need_of(actor_class, spec) is not None:
+                return _Answer.REFUSED.value  # This node has a later version of the class, which needs a device.
+            self._supervision.hosting.start_for_spawner(actor_class, key, spec, parent, spawner)
         except CodecError:
             return _Answer.REFUSED.value
-        if self._supervision.devices.need_of(actor_class, spec) is not None:
-            return _Answer.REFUSED.value  # This node has a later version of the class, which needs a device.
-        parent_ref = hosting.parent_ref(parent, spawner_node)
-        state = SpawnState(args, kwargs, TEMPORARY, parent_ref, placement=placement, spawner=spawner)
-        hosting.create_cell(actor_class, key, state, at_once=host.may_run_inline())
         return _Answer.STARTED.value
 
     # ---- late rows -------------------------------------------------------------------------------
