@@ -223,7 +223,7 @@ async def test_the_calls_of_a_stopped_actor_fail_a_few_at_a_time(here: Place) ->
 async def test_a_long_mailbox_moves_in_order(here: Place, is_spawned: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(early_messages, "HOLD", 60.0)  # the new owner's view may be late on a busy machine
     one, count = here.node, 5000
-    refs = [await one.spawn(props(Wide))] if is_spawned else [one.ref(Wide, key) for key in range(50)]
+    refs = [await one.spawn(props(Wide), "w")] if is_spawned else [one.ref(Wide, key) for key in range(50)]
     async with Node(cluster=one.cluster, discovery=[Seeds([one.address])]) as two:
         await one.wait_for_members(2, 20)
         ref, *_ = [ref for ref in refs if (await one.locate(ref)).id == one.id]
