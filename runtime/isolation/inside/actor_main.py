@@ -70,8 +70,7 @@ class ActorMain:
             self._caller.on_reply(message[1])
         elif kind == protocol.NEXT:
             assert self._is_item_wanted is not None
-            if not self._is_item_wanted.done():
-                self._is_item_wanted.set_result(message[1])
+            self._is_item_wanted.set_result(message[1])
         elif kind == protocol.CANCEL:
             self._cancel()
         elif kind == protocol.START:
@@ -89,7 +88,8 @@ class ActorMain:
     def _cancel(self) -> None:
         self._send((protocol.YIELDED,))
         # Between two items of a stream, this has crossed the first one. The node then closes the stream.
-        if self._running is not None and self._is_item_wanted is None:
+        is_between_items = self._is_item_wanted is not None and not self._is_item_wanted.done()
+        if self._running is not None and not is_between_items:
             self._is_cancelled = True
             self._running.cancel()
 
@@ -164,11 +164,9 @@ class ActorMain:
                 self._is_item_wanted = asyncio.get_running_loop().create_future()
                 # A timeout of the generator's own may cancel this task, but only the node's request may end the wait.
                 was_cancelled = await hold_until(self._is_item_wanted)
-                is_wanted = self._is_item_wanted.result()
-                self._is_item_wanted = None
                 if was_cancelled:
                     raise asyncio.CancelledError
-                if not is_wanted:
+                if not self._is_item_wanted.result():
                     break
 
     def _pack(self, name: str, result: object) -> Payload:
@@ -227,16 +225,12 @@ class ActorMain:
                 task.cancel()
         if tasks:
             await asyncio.wait(tasks, timeout=TASKS_SECONDS)
-        try:
-            await self._held.exit_all()
-        finally:
-            if self._actor is not None:
-                del self._actor.context  # It refers to the actor, whose finalizers should run now.
-                self._actor = None
+        await self._held.exit_all()
 
     def _tasks_of_turns(self) -> list[asyncio.Task[Any]]:
         """Return the tasks that hooks and handlers have started. Those of a context manager end with its exit."""
         own = (asyncio.current_task(), self._hooks_task)
-        tasks = [task for task in asyncio.all_tasks() if task not in own and task.get_context().get(forwarded_turn)]
+        others = asyncio.all_tasks().difference(own)
+        tasks = [task for task in others if task.get_context().get(forwarded_turn) is not None]
         # A set's order would differ between the runs of a simulation. Names such as "Task-9" give that of creation.
         return sorted(tasks, key=lambda task: (len(task.get_name()), task.get_name()))

@@ -12,6 +12,7 @@ import pytest
 
 from ringcast import Actor, Node, NodeConfig, Seeds, props
 from tests.integration.isolation.test_scripts_that_call_out import output_of
+from tests.integration.isolation.upgraded import Upgraded
 from tests.released.check import RELEASES, extract
 from tests.unit.runtime.places import new_cluster
 
@@ -157,11 +158,6 @@ class Upgraded(Actor, name="test.Upgraded"):
 """
 
 
-class Upgraded(Actor, name="test.Upgraded", isolated=True):
-    async def where(self) -> str:
-        return self.context.node_id
-
-
 async def test_a_node_of_the_release_before_hosts_none(tmp_path: Path) -> None:
     """Until 0.14. It has the class without the keyword, or would get it by value."""
 
@@ -192,9 +188,11 @@ async def test_a_node_of_the_release_before_hosts_none(tmp_path: Path) -> None:
         ) as node:
             await node.wait_for_members(2)
             for cls in (Upgraded, ByValue):
-                for number in range(5):
+                for number in range(12):
                     for actor in (node.ref(cls, number), await node.spawn(props(cls), str(number))):
                         assert await actor.where() == node.id
+                for number in range(4):
+                    assert await (await node.pool(props(cls), size=2, name=str(number))).where() == node.id
     finally:
         old.kill()
         await old.wait()

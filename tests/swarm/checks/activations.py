@@ -69,6 +69,8 @@ def dependencies() -> Iterator[Violation]:
         if life.dependency_fault:
             yield Violation("dependency", f"{life.name} {life}: {life.dependency_fault}")
         was_killed = life.process in record.gone and life.process not in record.leaving
+        # A node that is cut off kills the process of an isolated actor that is in a turn.
+        was_killed |= record.was_harsh and life.name.kind.startswith("Apart") and life.stopped is None
         if life.resource not in ("", "exited") and not was_killed:
             yield Violation("resource", f"{life.name} {life}: {life.resource}")
 

@@ -27,7 +27,9 @@ SEARCHES_PER_ERASURE = 2
 
 PLANNED = re.compile("Planned|too many restarts|GeneratorExit|hang_as_planned ran for longer|hosts swarm.Nowhere")
 OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
-CUT_OFF = re.compile(r"process of (Sensor|Device) .* was stopped: node \w+ (has lost its lease|was declared lost)")
+CUT_OFF = re.compile(
+    r"process of (Sensor .*|Device .*|\S+:Apart\S+) was stopped: node \w+ (has lost its lease|was declared lost)"
+)
 OF_THE_DISK = re.compile("(votes|checkpoints) cannot be written.*Read-only file system")
 TIMED_OUT = re.compile("on_stop failed .*/extra.* exc_info='TimeoutError'")
 SPAWN_TIMED_OUT = re.compile(r"actor could not be started .*CallTimeout: \S+ was not started within \S+ s: node (\w+)")

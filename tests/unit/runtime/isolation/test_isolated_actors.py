@@ -324,6 +324,23 @@ async def test_streams(node: Node) -> None:
     assert await learner.add(0) == 400
 
 
+class Feed(Actor, isolated=True):
+    async def items(self) -> AsyncIterator[int]:
+        yield 1
+        await asyncio.Event().wait()
+
+    async def ping(self) -> None: ...
+
+
+@everywhere()
+async def test_a_reader_that_leaves_cancels_a_stream_that_waits(node: Node) -> None:
+    feed = node.ref(Feed, 1)
+    for _ in range(20):  # The cancellation may reach the process together with the request for the next item.
+        async for _ in feed.items():
+            break
+        await feed.ping()
+
+
 async def double(call: ringcast.Call, proceed: ringcast.Proceed) -> Any:
     if call.actor is Learner and call.method == "add":
         return call.args, await asyncio.gather(proceed(), proceed())
