@@ -19,7 +19,7 @@ import pickle
 import sys
 import weakref
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, NoReturn, cast
+from typing import Any, NamedTuple, NoReturn
 
 from ringcast.errors import CodecError
 
@@ -94,7 +94,7 @@ def take_apart_tensor(cls: type, bulk: BlockEncoder, *, has_pickle: bool) -> Tak
 def _is_dense(tensor: Any) -> bool:
     if tensor.__class__ is TensorData:
         return True
-    is_special = tensor.is_quantized or tensor.is_nested or tensor.is_meta or vars(tensor)
+    is_special = any((tensor.is_quantized, tensor.is_nested, tensor.is_meta, tensor.__dict__))
     return tensor.layout is sys.modules[TORCH].strided and not is_special
 
 
@@ -132,7 +132,7 @@ def load_tensor(dtype: str, shape: list[int], requires_grad: bool, data: Any) ->
     if not is_installed(TORCH):
         return TensorData(TensorParts(dtype, shape, requires_grad, memory))
     torch = importlib.import_module(TORCH)
-    kind = vars(torch).get(dtype.removeprefix("torch."))
+    kind: Any = vars(torch).get(dtype.removeprefix("torch."))
     if not isinstance(kind, torch.dtype) or dtype.startswith(("torch.qint", "torch.quint")):
         raise CodecError(f"a tensor of {dtype!r:.40} was received, which PyTorch {torch.__version__} here cannot make")
     if math.prod(shape) * kind.itemsize != memory.nbytes:
@@ -172,14 +172,14 @@ class TensorReducer:
     def __init__(self) -> None:
         self.is_in_model = False
 
-    def reduce(self, value: Any) -> tuple[Any, ...] | None:
+    def reduce(self, value: object) -> tuple[Any, ...] | None:
         """Return the reduction of a tensor, or of a value that has a model's tensors. Otherwise return None."""
         if value is self:
             self.is_in_model = False
             return tuple, ()
         if self.is_in_model:
             return None
-        cls = cast("type", type(value))
+        cls = type(value)
         if is_tensor_class(cls) and _is_dense(value):
             dtype, shape, requires_grad, data = _parts_of(value)
             return _LOADER, (dtype, shape, requires_grad, pickle.PickleBuffer(data))
