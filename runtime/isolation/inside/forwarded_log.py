@@ -36,7 +36,7 @@ def _exception_in(exc_info: Any) -> BaseException | None:
 
 def _plain(value: Any, depth: int = _DEPTH_MAX) -> object:
     """Return a value with text in place of its objects, for which the node would have to import their libraries."""
-    kind = cast("type[Any]", type(value))
+    kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
     if kind in _PLAIN_TYPES:
         return value
     if depth and kind is dict:

@@ -754,3 +754,13 @@ def test_the_keyword_is_checked_and_inherited() -> None:
         type("Heir", (Learner,), with_options(nothing, background=True))
     type("Ordinary", (Learner,), with_options(nothing, background=True), isolated=False)
     type("Overriding", (Diary,), {"lines": nothing}, isolated=True)
+
+
+@testing.simulated
+async def test_a_node_without_processes_for_it_leaves_it_to_the_others() -> None:
+    async with testing.cluster(1, config=NodeConfig(max_isolated=0)) as nodes:
+        with pytest.raises(Unreachable, match="max_isolated is not 0"):
+            await nodes.ref(Learner, 1).add(1)
+        able = await nodes.add(config=NodeConfig())
+        await nodes.settled()
+        assert {(await nodes.node(0).ref(Learner, key).who())[3] for key in range(6)} == {able.id}
