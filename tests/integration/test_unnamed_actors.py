@@ -25,7 +25,7 @@ from tests.simulation.trees.unnamed import Orchard
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
-PATIENCE = 90.0
+PATIENCE = 60.0
 
 SCRIPT = """
 import asyncio, sys

@@ -20,6 +20,7 @@ from ....discovery.window import THIS_RELEASE, release_of
 from ...flow.slices import CHECK, TASK, UPDATE, SlicedWork
 from ...registry.claim_ids import parent_activation_of, spawner_of
 from ...registry.leading.lifecycle import outlives_its_host
+from ...registry.rows import may_lack_row
 from ..spawn_state import SpawnState, spawn_state_of
 
 if TYPE_CHECKING:
@@ -91,7 +92,10 @@ class LostSpawners:
         if row.parent is None:
             return self._gone[spawner] or row.is_local
         activation = parent_activation_of(row)
-        return activation is None or activation.ends_child or row.restart is TEMPORARY
+        if activation is None or activation.ends_child or row.restart is TEMPORARY:
+            return True
+        _, parent_key = row.parent
+        return may_lack_row(parent_key)  # A node of 0.12 also lets the children of an unnamed parent stay. Until 0.14.
 
     def _must_stop(self, state: SpawnState) -> bool:
         if state.spawner is None:

@@ -107,7 +107,7 @@ class Orchard:
             lives |= await census.living()
             await node.stop(census)
         orphans = [number for number, parent_life in lives.values() if parent_life and parent_life not in lives]
-        assert not orphans, f"outlive their parents: {orphans}"
+        assert not orphans, f"outlive their parents: {[self._grown.get(number, number) for number in orphans]}"
         running = Counter(number for number, _ in lives.values())
         for number, twig in self._grown.items():
             assert running[number] <= (0 if twig.is_stopped else 1), f"{number} runs {running[number]} times"
