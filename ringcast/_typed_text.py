@@ -20,7 +20,8 @@ _SWITCHES = {**dict.fromkeys(("true", "yes", "on", "1"), True), **dict.fromkeys(
 
 _SIZE = re.compile(r"(?P<number>[+-]?(?:\d(?:_?\d)*|\d*\.\d+))\s*(?:(?P<prefix>[kmgt])(?P<binary>i)?)?b?", re.I | re.A)
 
-_SHORT_DURATION = re.compile(r"(\d+(?:\.\d+)?) ?(ms|s|m|min|h|d)")
+_DURATION_PART = re.compile(r"(\d+(?:\.\d+)?) ?(ms|min|s|m|h|d)")
+_SHORT_DURATION = re.compile(f"{_DURATION_PART.pattern}(?: ?{_DURATION_PART.pattern})*")
 _UNIT_SECONDS = {"ms": 0.001, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86_400}
 _ISO_DURATION = re.compile(
     r"(?P<sign>-?)P(?=T?\d)(?:(?P<years>\d+)Y)?(?:(?P<days>\d+)D)?"
@@ -110,10 +111,11 @@ def parse_size(text: str) -> int:
 
 
 def parse_duration(text: str) -> timedelta:
-    """Return the duration in a text such as ``30m``, ``1.5h``, ``P1DT2H`` or ``1 day, 2:00:00``."""
+    """Return the duration in a text such as ``30m``, ``1.5h``, ``1h30m``, ``P1DT2H`` or ``1 day, 2:00:00``."""
     try:
-        if short := _SHORT_DURATION.fullmatch(text):
-            return timedelta(seconds=float(short[1]) * _UNIT_SECONDS[short[2]])
+        if _SHORT_DURATION.fullmatch(text):
+            seconds = (float(number) * _UNIT_SECONDS[unit] for number, unit in _DURATION_PART.findall(text))
+            return timedelta(seconds=sum(seconds))
         if found := _ISO_DURATION.fullmatch(text) or _PYTHON_DURATION.fullmatch(text):
             parts = found.groupdict(default="0")
             duration = timedelta(

@@ -15,7 +15,7 @@ These are the events, with their fields and who writes them. *operator* stands f
 * `states found`, `states exported`: *operator*, `actor_class`, `index`, `count`. Written by a host of the class, for
   each page.
 * `run shown`, when a command asks for a run's values: *operator*, `row`, `run`. Written by a host of its class.
-* `logs shown`: *operator*. Written by each node, once for each command.
+* `logs shown`, `profile taken`: *operator*. Written by each node, once for each command.
 * `state shown`, `state deleted`, `actor erased`: *operator*, `actor`. Written by the actor's owner.
 * `approval granted`, `approval denied`: `node`, `who`, `by`, `actor`, `ids`, `step`; `address` for a command. Written
   by the actor's owner.

@@ -49,9 +49,9 @@ FIELDS: Final = {
     ),
     ("runs start",): "class, id.",
     ("runs show",): (
-        "id, actor, method, status, error, arguments, result, traceback, approvals, waits_for_device (if any), "
-        "steps[name, status, tries, error]; a step may have result, traceback, child, request, decision and by. "
-        "Values are truncated text."
+        "id, actor, method, status, error, arguments, result, traceback, approvals, waits_for_device and line "
+        "(if any), steps[name, status, tries, error]; a step may have result, traceback, child, request, decision "
+        "and by. Values are truncated text."
     ),
     ("runs drop", "runs retry", "runs cancel"): (
         "matched, changed, skipped, left, errors (the first ten), if runs are selected."
@@ -84,10 +84,11 @@ FIELDS: Final = {
         "time (RFC 3339), host, node, level, actor and run (or null), text (escaped; a record's may have several "
         "lines)."
     ),
+    ("profile",): "seconds, work[kind, name, seconds, line, line_share], missing[node, reason], silent.",
     ("tree",): "total, silent, tree[depth, actor, class_name, count, state, restarts, node].",
     ("tasks",): (
-        "silent, tasks[function, state, count, node, submitter, age, items_left, waits_for], slots[node, total, "
-        "used, lent]."
+        "silent, tasks[function, state, count, node, submitter, age, items_left, waits_for, line], slots[node, "
+        "total, used, lent]."
     ),
     ("plan",): (
         "enough (1,000 messages seen), turns, rate, saturated, moves, nodes_needed, rate_is_far, nodes[share, "

@@ -30,7 +30,7 @@ LEVELS = {
 @click.command()
 @query_options
 @click.option("--follow", "-f", is_flag=True, help="Go on printing new lines, until interrupted.")
-@click.option("--since", type=Seconds(min=0), metavar="AGE", help="Only the lines of this last time, such as 10m.")
+@click.option("--since", type=Seconds(min=0), metavar="AGE", help="Only the lines of this last time: 10m, 1h30m.")
 @click.option(
     "--level",
     type=click.Choice(list(LEVELS), case_sensitive=False),
@@ -44,8 +44,8 @@ def logs(options: QueryOptions, follow: bool, since: float | None, level: str | 
     --json, prints one object per line.
 
     Times are those of this machine's clock: local in text, and UTC in JSON. A printed line belongs to the job that its
-    worker process runs at that moment. A line is broken after 65,536 characters. The records of a QueueHandler whose
-    listener is in another process are left out.
+    worker process runs at that moment. A line is broken after 65,536 characters, and of a progress bar only the last
+    frame is kept. The records of a QueueHandler whose listener is in another process are left out.
 
     Says on stderr what is missing. Exits with code 1 if a member does not respond.
     """

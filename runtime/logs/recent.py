@@ -9,6 +9,8 @@ Times are those of `boot_time`, so that setting the machine's clock does not dis
 
 from __future__ import annotations
 
+import heapq
+import logging
 import sys
 import threading
 from collections import OrderedDict, deque
@@ -20,6 +22,9 @@ from ringcast._timing.clock import boot_time, unix_time
 
 KEPT_BYTES = 4 << 20
 """The memory for a node's lines. One origin may use half of it, so that a flood does not displace all others."""
+
+WARNINGS_BYTES = KEPT_BYTES // 4
+"""The part in which warnings and errors, such as a job's traceback, are safe from any amount of other lines."""
 
 TEXT_MAX = 1 << 16
 """A longer record is cut, and a longer printed line is broken."""
@@ -86,16 +91,27 @@ class _Entry(NamedTuple):
     at: float
     level: int
     source: _Source
-    text: str
+    text: str | None
+    """None for a frame of a progress bar that a later entry has replaced."""
     is_printed: bool
 
 
 @dataclass(slots=True)
 class _Source:
-    """The numbers of one origin's entries, oldest first, and their size."""
+    """The numbers of one origin's entries on one shelf, oldest first, and their size."""
 
     origin: LineOrigin
+    shelf: _Shelf
     numbers: deque[int] = field(default_factory=deque[int])
+    size: int = 0
+
+
+@dataclass(slots=True)
+class _Shelf:
+    """The warnings and errors, or all other entries: by their numbers, with their sources and their size."""
+
+    entries: OrderedDict[int, _Entry] = field(default_factory=OrderedDict[int, _Entry])
+    sources: dict[LineOrigin, _Source] = field(default_factory=dict[LineOrigin, _Source])
     size: int = 0
 
 
@@ -107,48 +123,61 @@ class RecentLog:
         self._began = boot_time()
         self._booted_at = unix_time() - self._began
         self._lock = threading.RLock()  # A signal handler or a finalizer may log while its thread has the lock.
-        self._entries = OrderedDict[int, _Entry]()
-        self._sources: dict[LineOrigin, _Source] = {}
-        self._size = 0
+        self._warnings = _Shelf()
+        self._others = _Shelf()
         self._end = 0
 
-    def add(self, origin: LineOrigin, level: int, text: str, *, is_printed: bool = False) -> None:
-        """Keep a record, or printed lines without the end of the last one. Drop the oldest entries to make room."""
+    def add(self, origin: LineOrigin, level: int, text: str, *, is_printed: bool = False) -> int:
+        """Keep a record, or printed lines without the end of the last one, and return the entry's number."""
         text = _sendable(shortened(text))
         lines = text.count("\n") + 1 if is_printed else 1
         size = sys.getsizeof(text) + _ENTRY_BYTES + _LINE_BYTES * lines
+        shelf = self._warnings if level >= logging.WARNING else self._others
         with self._lock:
-            source = self._sources.get(origin)
+            source = shelf.sources.get(origin)
             if source is None:
-                source = self._sources[origin] = _Source(origin)
-                self._size += _size_of(origin)
+                source = shelf.sources[origin] = _Source(origin, shelf)
+                shelf.size += _size_of(origin)
             self._end += lines
             entry = _Entry(self._end, lines, size, boot_time(), level, source, text, is_printed)
-            self._entries[entry.number] = entry
+            shelf.entries[entry.number] = entry
             source.numbers.append(entry.number)
-            source.size += size
-            self._size += size
-            while source.size > KEPT_BYTES // 2:
-                self._drop_oldest_of(source)
-            while self._size > KEPT_BYTES:
-                self._drop_oldest_of(next(iter(self._entries.values())).source)
+            self._grow(source, size)
+        return entry.number
+
+    def redraw(self, number: int, text: str | None) -> bool:
+        """Replace a printed line with a progress bar's next frame, or hide it. Return False if it is gone."""
+        with self._lock:
+            entry = self._others.entries.get(number)
+            if entry is None:
+                return False
+            text = text and _sendable(shortened(text))
+            growth = sys.getsizeof(text) - sys.getsizeof(entry.text)
+            self._others.entries[number] = entry._replace(text=text, size=entry.size + growth)
+            self._grow(entry.source, growth)
+        return True
+
+    def _grow(self, source: _Source, size: int) -> None:
+        """Count further bytes, and drop the oldest entries to make room."""
+        source.size += size
+        source.shelf.size += size
+        while source.size > KEPT_BYTES // 2:
+            _drop_oldest_of(source)
+        warnings = self._warnings
+        others = self._others
+        while warnings.size + others.size > KEPT_BYTES:
+            shelves = (warnings, others) if warnings.size > WARNINGS_BYTES else (others,)
+            oldest = min(next(iter(shelf.entries.values())) for shelf in shelves if shelf.entries)
+            _drop_oldest_of(oldest.source)
 
     def forget(self, actor: str) -> None:
         """Drop the lines of a keyed actor, of its runs, and of the actors that were spawned below it."""
         below = f"(/{actor}/"  # The name of a spawned actor has its path in brackets.
         with self._lock:
-            for source in list(self._sources.values()):
+            for source in [*self._warnings.sources.values(), *self._others.sources.values()]:
                 name = source.origin.actor or ""
                 while (name == actor or below in name) and source.numbers:
-                    self._drop_oldest_of(source)
-
-    def _drop_oldest_of(self, source: _Source) -> None:
-        entry = self._entries.pop(source.numbers.popleft())
-        source.size -= entry.size
-        self._size -= entry.size
-        if not source.numbers:
-            del self._sources[source.origin]
-            self._size -= _size_of(source.origin)
+                    _drop_oldest_of(source)
 
     def read(
         self, began: float | None, after: int, *, level: int = 0, age: float | None = None, runs: Collection[str] = ()
@@ -165,12 +194,12 @@ class RecentLog:
         after = after if began == self._began else 0
         with self._lock:
             end = self._end
-            entries = list(self._entries.values()) if after < end else []
+            shelves = [list(shelf.entries.values()) for shelf in (self._warnings, self._others) if after < end]
         now = boot_time()
         rows: list[LogRow] = []
         size = 0
         dropped = 0
-        for entry in entries:
+        for entry in heapq.merge(*shelves):
             if entry.number <= after:
                 continue
             if size >= PAGE_BYTES:
@@ -178,8 +207,9 @@ class RecentLog:
             dropped += entry.number - entry.lines - after
             after = entry.number
             is_recent = age is None or now - entry.at <= age
-            if is_recent and entry.level >= level and (not runs or entry.source.origin.run in runs):
-                rows.append(_row_of(entry))
+            is_wanted = is_recent and entry.level >= level and (not runs or entry.source.origin.run in runs)
+            if is_wanted and entry.text is not None:
+                rows.append(_row_of(entry, entry.text))
                 size += entry.size
         else:
             dropped += end - after
@@ -210,7 +240,17 @@ def shortened(text: str) -> str:
     return f"{text[:half]} [{len(text) - 2 * half} characters are left out] {text[-half:]}"
 
 
-def _row_of(entry: _Entry) -> LogRow:
+def _drop_oldest_of(source: _Source) -> None:
+    shelf = source.shelf
+    entry = shelf.entries.pop(source.numbers.popleft())
+    source.size -= entry.size
+    shelf.size -= entry.size
+    if not source.numbers:
+        del shelf.sources[source.origin]
+        shelf.size -= _size_of(source.origin)
+
+
+def _row_of(entry: _Entry, text: str) -> LogRow:
     node, actor, run = entry.source.origin
     return {
         "at": entry.at,
@@ -218,7 +258,7 @@ def _row_of(entry: _Entry) -> LogRow:
         "node": node,
         "actor": actor and _sendable(actor),
         "run": run and _sendable(run),
-        "text": entry.text,
+        "text": text,
         "is_printed": entry.is_printed,
     }
 

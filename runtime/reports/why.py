@@ -73,6 +73,16 @@ async def explain(cluster: ReportSource, name: str) -> Why:
     return {**found, "host": host, "chain": path[1:], "silent": silent, "headline": headline, "lines": lines}
 
 
+async def running_line(cluster: ReportSource, actor: str) -> str | None:
+    """Return the line that the process of a job is running, or None if that cannot be found or it is no job."""
+    try:
+        found = await _Search(cluster, await cluster.roster()).find(actor)
+    except NoAnswerError, ValueError:
+        return None
+    processes = found.get("processes", []) if found.get("is_job") else []
+    return next((process.get("line") for process in processes), None)
+
+
 class _Search:
     """Finds actors, and waits for each silent node only once."""
 
@@ -201,6 +211,8 @@ def _process(process: ProcessRow) -> str:
         parts.append("idle")
     else:
         parts.append(f"running {process['call']} for {duration(process['call_seconds'])}")
+    if line := process.get("line"):
+        parts.append(f"at {line}")
     return ", ".join(parts)
 
 

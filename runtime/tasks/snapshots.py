@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypedDict
+import asyncio
+from typing import TYPE_CHECKING, NotRequired, TypedDict
 
 from ringcast._timing.clock import monotonic
 
@@ -29,6 +30,8 @@ class TaskRow(TypedDict):
     """The items without a result of the function's maps that have a length. Only the submitter's waiting row has it."""
     waits_for: str | None
     """Why no node can run some of the tasks; None if there is a node for all."""
+    line: NotRequired[str | None]
+    """The line that the oldest is running in its worker process; see `add_lines`."""
 
 
 class TasksWithoutNode(TypedDict):
@@ -101,3 +104,15 @@ def task_rows(
             if count > 0:
                 add(run.order.name, state, run.submitter, count, run.ticket.since)
     return [rows[key] for key in sorted(rows)]
+
+
+async def add_lines(rows: list[TaskRow], runner: Runner) -> None:
+    """Ask the worker of each row's oldest running task for its line."""
+    running = sorted((run for run in runner.runs.values() if run.task is not None), key=lambda run: -run.ticket.since)
+    workers = {(run.order.name, "running", run.submitter): run.worker for run in running}
+
+    async def add_line(row: TaskRow) -> None:
+        if worker := workers.get((row["function"], row["state"], row["submitter"])):
+            row["line"] = await worker.running_line()
+
+    await asyncio.gather(*map(add_line, rows))

@@ -144,6 +144,9 @@ class Worker(Protocol):
     def kill(self) -> None:
         """End the worker at once."""
 
+    async def running_line(self) -> str | None:
+        """Return the application's line that a process is running, such as ``shop.py:10``, if that can be found."""
+
 
 class PooledWorker(Worker, Protocol):
     """A `Worker` that is a process, or a simulation of one."""
@@ -192,6 +195,9 @@ class DedicatedWorker(Protocol):
 
     def suspend(self, is_suspended: bool) -> None:
         """Suspend the process and its subprocesses, or let them continue."""
+
+    async def running_line(self) -> str | None:
+        """See `Worker.running_line`."""
 
     def resident_bytes(self) -> int | None:
         """Return the memory of the process, if it is known."""

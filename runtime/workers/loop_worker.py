@@ -59,6 +59,9 @@ class LoopWorker:
             self._is_interrupted = True
             self._task.cancel()
 
+    async def running_line(self) -> None:
+        """Return that it has no process to look into."""
+
     def kill(self) -> None:
         """Cancel the task again, and stop waiting for it."""
         self._is_killed = True

@@ -87,6 +87,10 @@ class WorkerPool:
         self._idle: IdleWorkers[ProcessWorker] = IdleWorkers(_ask_to_exit)
         self._is_stopped = False
 
+    def processes(self) -> set[ProcessWorker]:
+        """Return the workers that have started."""
+        return {worker for worker in self._workers if worker.pid}
+
     @property
     def disk_folder(self) -> str:
         """A private folder that is removed when the node ends. It exists from the first `acquire`."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import codecs
 import logging
+import re
 from collections import Counter
 
 from ..logs.keeping import LineKeeper
@@ -14,6 +15,9 @@ UNFINISHED_SECONDS = 1.0
 """How long the beginning of a line waits for its end."""
 
 ECHOES_MAX = 10_000
+
+_OVERDRAWN = re.compile(r"^[^\n]*\r(?=[^\r\n])", re.MULTILINE)
+"""The part of a line that a terminal would not show any more, such as the earlier frames of a progress bar."""
 
 
 class PrintedLines:
@@ -27,6 +31,10 @@ class PrintedLines:
         """Whose line the unfinished one is."""
         self._is_broken = False
         """Whether a part of the present line is kept already."""
+        self._frame: int | None = None
+        """If that part is a single entry of the log, its number. A carriage return replaces it."""
+        self._has_returned = False
+        """Whether that part ends with a carriage return."""
         self._timer: asyncio.TimerHandle | None = None
         self._echoes = Counter[str]()
 
@@ -42,12 +50,21 @@ class PrintedLines:
             self.finish()
             self._keeper = keeper
         text = self._unfinished + self._decoder.decode(data)
+        if not text:
+            return
         if self._is_broken:
-            text = text.removeprefix("\n")
+            if not (self._has_returned or text.startswith("\r")) or text.startswith(("\n", "\r\n")):
+                self._frame = None
+            text = text.removeprefix("\r\n") if text.startswith("\r\n") else text.removeprefix("\n")
+        if "\r" in text:
+            text = _OVERDRAWN.sub("", text)
         whole, end, self._unfinished = text.rpartition("\n")
         self._is_broken = False
         if end:
             self._cancel_timer()
+            if self._frame is not None:  # A new entry follows, because those who follow the log have passed this one.
+                keeper.log.redraw(self._frame, None)
+            self._frame = None
             self._keep(whole)
         if len(self._unfinished) >= TEXT_MAX:
             self._break_line()
@@ -58,12 +75,19 @@ class PrintedLines:
         """Keep all that is left, so that not even a part of a character goes to the next job."""
         self._unfinished += self._decoder.decode(b"", final=True)
         self._break_line()
+        self._frame = None
 
     def _break_line(self) -> None:
         """Keep the unfinished line as it is."""
         if self._unfinished:
             self._cancel_timer()
-            self._keep(self._unfinished)
+            assert self._keeper is not None
+            text = self._unfinished
+            is_whole = len(text) < TEXT_MAX
+            if not (is_whole and self._frame is not None and self._keeper.log.redraw(self._frame, text)):
+                number = self._keep(text)
+                self._frame = number if is_whole else None
+            self._has_returned = text.endswith("\r")
             self._unfinished = ""
             self._is_broken = True
 
@@ -72,19 +96,20 @@ class PrintedLines:
             self._timer.cancel()
             self._timer = None
 
-    def _keep(self, text: str) -> None:
+    def _keep(self, text: str) -> int | None:
+        """Keep some lines, and return the number of the last entry, if they have made any."""
         assert self._keeper is not None
         if self._echoes:
             lines = [line for line in text.split("\n") if not self._take_echo(line)]
             if not lines:
-                return
+                return None
             text = "\n".join(lines)
         log, origin = self._keeper
         while len(text) > TEXT_MAX:
             end = text.rfind("\n", 0, TEXT_MAX + 1)
             piece, text = (text[:TEXT_MAX], text[TEXT_MAX:]) if end < 0 else (text[:end], text[end + 1 :])
             log.add(origin, logging.INFO, piece, is_printed=True)
-        log.add(origin, logging.INFO, text, is_printed=True)
+        return log.add(origin, logging.INFO, text, is_printed=True)
 
     def _take_echo(self, line: str) -> bool:
         count = self._echoes.pop(line, 0)

@@ -21,6 +21,7 @@ from .application.importer import Sent
 from .execution import Death, Event, Order, Program, Report, Scope
 from .own_node.calls import WorkerCalls
 from .payloads import PAYLOAD_BYTES
+from .running_line import StackReader
 from .worker_main import (
     INTERRUPTED,
     LENGTH_BYTES,
@@ -107,6 +108,7 @@ class ProcessWorker:
         self._child = starter.start(folder, SHARED_BYTES, self._on_exit)
         self._child.on_connection = self.calls.accept
         self._positions = memoryview(self._child.memory)[:POSITIONS_BYTES].cast("q")
+        self._stack = StackReader(self._child)
         self._pipes = Pipes(self._child.pipes, output, partial(getattr, self.calls, "context"))
         self._child.on_new_pipes = self._renew_pipes
 
@@ -241,6 +243,17 @@ class ProcessWorker:
         """Suspend the process and its children, or let them continue."""
         self._child.suspend(is_suspended)
 
+    async def running_line(self) -> str | None:
+        """See `Worker.running_line`."""
+        return await self._stack.running_line(self.pid) if self.pid else None
+
+    def admit_sampler(self, pid: int) -> None:
+        """Let a process read this one's memory. 0 says that it has ended."""
+        if not self.ended.done():
+            self._stack.area.admit_sampler(pid)
+            if pid:
+                self._child.inspect()
+
     def resident_bytes(self) -> int | None:
         """Return the memory of the process, if it is known."""
         return self._child.resident_bytes()
@@ -339,5 +352,5 @@ class ProcessWorker:
 
     def _crash_traceback(self) -> str:
         """Return the task's frames from what `faulthandler` has written to the shared memory."""
-        text = self._child.memory[POSITIONS_BYTES:].rstrip(b"\0").decode(errors="replace")
+        text = self._stack.area.take_dump()
         return _BELOW_THE_TASK.split(text)[0].replace("\n\n", "\n")

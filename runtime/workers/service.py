@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from .dedicated.process import Launcher
     from .jobs.job_workers import JobWorkers
     from .pool import WorkerPool
+    from .process_worker import ProcessWorker
 
 
 class WorkerService:
@@ -76,6 +77,10 @@ class WorkerService:
                 self._host, self.launcher, self.links, self.job_line, self._config, self._job_initializer
             )
         return self._job_workers
+
+    def processes(self) -> set[ProcessWorker]:
+        """Return the running processes of tasks, jobs and isolated objects."""
+        return set() if self._pool is None else self._pool.processes()
 
     @property
     def free_job_processes(self) -> int:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import faulthandler
 import functools
 import importlib
 import mmap
@@ -26,6 +25,7 @@ from typing import Any, NamedTuple, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.system.child import in_background
+from ringcast.system.inspection import AREA_BYTES, InspectedWorker
 from ringcast.system.processes import Parent, renew_sigterm_guard
 from ringcast.system.standard_streams import StandardStreams, flush_streams, keep_streams_open
 
@@ -63,8 +63,8 @@ RUNNING = 0
 INTERRUPTED = 1
 POSITIONS_BYTES = 16
 
-SHARED_BYTES = 1 << 14
-"""The size of the shared file: the positions, and room for the traceback of a crash."""
+SHARED_BYTES = POSITIONS_BYTES + AREA_BYTES + (1 << 14)
+"""The size of the shared file: the positions, the area of `inspection`, and room for the traceback of a crash."""
 
 LENGTH_BYTES = 8
 """The size of the length in front of each message."""
@@ -139,8 +139,7 @@ class WorkerMain:
         shared = parent.shared
         self._input = self._data.makefile("rb")
         self._positions = memoryview(mmap.mmap(shared, POSITIONS_BYTES)).cast("q")
-        os.lseek(shared, POSITIONS_BYTES, os.SEEK_SET)
-        faulthandler.enable(shared, all_threads=False)
+        self._inspected = InspectedWorker(shared, POSITIONS_BYTES)
 
         # The environment in which tasks run.
         self._log_handler = FallbackHandler(parent.pipes[-1])
@@ -205,7 +204,8 @@ class WorkerMain:
         self._parent.redirect()
         keep_streams_open()
         self._log_handler.send_notes()
-        self._parent.listen(functools.partial(_call_if_alive, weakref.WeakMethod(self._report)), self._on_interrupt)
+        on_nudge = functools.partial(_call_if_alive, weakref.WeakMethod(self._report))
+        self._parent.listen(on_nudge, self._on_interrupt, self._inspected)
 
     def _receive(self) -> Any:
         length = int.from_bytes(self._input.read(LENGTH_BYTES))

@@ -102,6 +102,11 @@ def actors(operator: Operator) -> None:
     assert operator.json("tasks")["tasks"] == []
 
 
+@case("profile", reads_only=True)
+def profile(operator: Operator) -> None:
+    assert not operator.json("profile --seconds 1")["silent"]
+
+
 @case("logs")
 def logs(operator: Operator) -> None:
     assert "a renderer has started" in operator.text("logs", lines=math.inf)

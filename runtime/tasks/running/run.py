@@ -21,6 +21,7 @@ class RunningChunk:
 
     Attributes:
         done: The number of tasks that have been reported.
+        worker: The one that has the order.
         remaining: The number of further tasks that the worker has.
         cancelled: The ranges of the positions of cancelled tasks.
         is_orphaned: Whether the submitter is gone, so that nothing is reported.
@@ -39,7 +40,7 @@ class RunningChunk:
         self.is_orphaned = False
         self.killed_for: int | None = None
         self.task: asyncio.Task[None] | None = None
-        self._worker: Worker | None = None
+        self.worker: Worker | None = None
         self._interrupted_position = -1
         self._interrupted_at = 0.0
         self._check_timer: asyncio.TimerHandle | None = None
@@ -47,7 +48,7 @@ class RunningChunk:
 
     def start(self, worker: Worker) -> None:
         """Give the order to a worker."""
-        self._worker = worker
+        self.worker = worker
         worker.start(self.order)
         self._check_later()
 
@@ -63,7 +64,7 @@ class RunningChunk:
 
     def check(self) -> None:
         """Take back unstarted tasks, and interrupt or kill a cancelled one."""
-        worker = self._worker
+        worker = self.worker
         if worker is None:
             return
         if self.remaining > 1:
@@ -75,7 +76,7 @@ class RunningChunk:
 
     def end(self) -> None:
         """Stop watching the worker."""
-        self._worker = None
+        self.worker = None
         if self._check_timer is not None:
             self._check_timer.cancel()
             self._check_timer = None

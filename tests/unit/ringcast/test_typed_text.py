@@ -58,7 +58,11 @@ def test_durations(text: str, seconds: float) -> None:
     assert parse_duration(text).total_seconds() == parse_seconds(text) == seconds
 
 
-@pytest.mark.parametrize("text", ["", "24", "P", "PT", "5M", "1e9s", "99999999999d"])
+def test_a_duration_may_have_several_parts() -> None:
+    assert parse_seconds("1h30m") == parse_seconds("1 h 29min 59s 1000ms") == 5400
+
+
+@pytest.mark.parametrize("text", ["", "24", "1h30", "P", "PT", "5M", "1e9s", "99999999999d"])
 def test_what_is_no_duration(text: str) -> None:
     with pytest.raises(ValueError, match="duration"):
         parse_duration(text)

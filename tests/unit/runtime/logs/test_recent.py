@@ -60,6 +60,25 @@ def test_a_flood_leaves_the_lines_of_others() -> None:
     assert dropped == 201 - len(lines) > 100
 
 
+def test_many_jobs_that_print_much_leave_the_traceback_of_another() -> None:
+    log = RecentLog()
+    log.add(LineOrigin("n", "job", "failed"), 40, "Traceback")
+    for number in range(200):
+        log.add(LineOrigin("n", "job", str(number % 10)), 20, f"{number:60000}", is_printed=True)
+    lines, dropped, _, _ = read_all(log)
+    assert (lines[0], lines[-1].strip()) == ("Traceback", "199")
+    assert dropped == 201 - len(lines) > 100
+
+
+def test_a_flood_of_warnings_displaces_older_warnings() -> None:
+    log = RecentLog()
+    for number in range(200):
+        log.add(LineOrigin("n", "job", str(number % 10)), 30, f"{number:60000}")
+    log.add(NODE, 20, "printed", is_printed=True)
+    lines, dropped, _, _ = read_all(log)
+    assert [line.strip() for line in lines] == [*map(str, range(dropped, 200)), "printed"]
+
+
 @pytest.mark.parametrize("origins", [1, 100, 20_000])
 def test_the_bound_is_one_of_real_memory(origins: int) -> None:
     log = RecentLog()

@@ -1,0 +1,62 @@
+"""`StackReader`: finds the line that a worker process is running; see `system.inspection`."""
+
+import asyncio
+import os
+from collections.abc import Sequence
+
+from ringcast._timing.clock import monotonic
+from ringcast.system.code_origins import CodeOrigin, origin_of
+from ringcast.system.inspection import Frame, InspectionArea, main_frames_in
+from ringcast.system.processes import Child
+
+from .worker_main import POSITIONS_BYTES
+
+ANSWER_SECONDS = 0.25
+"""After this long without an answer, C code is taken to hold the GIL. A node has 0.8 s to describe an actor."""
+
+DUMP_SECONDS = 0.05
+POLL_SECONDS = 0.005
+
+
+class StackReader:
+    """Reads the stack of one worker, until its child is closed."""
+
+    def __init__(self, child: Child) -> None:
+        self.area = InspectionArea(child.memory, POSITIONS_BYTES)
+        self._child = child
+        self._lock = asyncio.Lock()
+        self._held_at: list[Frame] = []
+        """The frames that a signal has shown, until the worker answers again. The file has no room for many."""
+
+    async def running_line(self, pid: int) -> str | None:
+        """Return the application's innermost line, such as ``shop.py:10``, or None if it runs none or is silent."""
+        async with self._lock:
+            try:
+                return line_among(await self._frames(pid))
+            except ValueError:  # The worker has ended, and its memory is closed.
+                return None
+
+    async def _frames(self, pid: int) -> list[Frame]:
+        if self.area.take_answer() is not None:  # It is late, and shows that the GIL has been free since the signal.
+            self._held_at = []
+        self._child.inspect()
+        deadline = monotonic() + ANSWER_SECONDS
+        while monotonic() < deadline:
+            await asyncio.sleep(POLL_SECONDS)
+            if (frames := self.area.take_answer()) is not None:
+                self._held_at = []
+                return frames
+        if not self._held_at:
+            self.area.send_signal(pid)
+            await asyncio.sleep(DUMP_SECONDS)
+            self._held_at = main_frames_in(self.area.take_dump())
+        return self._held_at
+
+
+def line_among(frames: Sequence[Frame]) -> str | None:
+    """Return the innermost line of the application. If that is installed like a library, any library's will do."""
+    for wanted in (CodeOrigin.APPLICATION, CodeOrigin.LIBRARY):
+        for frame in frames:
+            if origin_of(frame.file) is wanted:
+                return f"{os.path.basename(frame.file)}:{frame.line}"
+    return None

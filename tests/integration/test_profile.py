@@ -1,0 +1,123 @@
+"""`ringcast profile` finds the lines that use the processor, and other commands the line that a worker is running."""
+
+import asyncio
+import json
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringcast import Node, submit, using
+from ringcast.runtime.cli.options import QueryOptions
+from ringcast.runtime.reports.errors import RefusedError
+from tests.integration import hot_lines
+from tests.integration.hot_lines import SECRET, Driver, Mill, crunch, nap, wait_in_c
+from tests.integration.web.processes import browser_pages
+from tests.unit.runtime.cli.beside_nodes import Result, invoke
+from tests.unit.runtime.places import new_cluster
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
+
+
+def line_of(name: str) -> str:
+    lines = Path(hot_lines.__file__).read_text().splitlines()
+    [number] = [number for number, line in enumerate(lines, 1) if line.endswith(f"# {name}")]
+    return f"hot_lines.py:{number}"
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Node]:
+    async with Node(cluster=new_cluster(), discovery=[], store="memory:") as node:
+        yield node
+
+
+async def command(node: Node, *words: object) -> Result:
+    return await invoke(*words, f"--node={node.address}", f"--cluster={node.cluster}", "--timeout=30")
+
+
+async def until_shown(node: Node, text: str, *words: object) -> None:
+    async with asyncio.timeout(60):
+        while text not in (await command(node, *words)).stdout:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+
+
+def check_page(file: Path) -> None:
+    with browser_pages(1) as [page]:
+        requests: list[str] = []
+        page.on("request", lambda request: requests.append(request.url))
+        page.goto(file.as_uri())
+        bar = page.get_by_role("button", name="handler: Mill.grind")
+        before: Any = bar.bounding_box()
+        bar.click()
+        after: Any = bar.bounding_box()
+        assert after["width"] > before["width"]
+        assert not page.get_by_role("button", name="job: hot.crunch").is_visible()
+        assert requests == [file.as_uri()]
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+async def test_a_profile_finds_the_hot_lines_of_a_handler_and_of_a_job(node: Node, tmp_path: Path) -> None:
+    async def call() -> None:
+        while True:
+            await node.ref(Mill, 1).grind(SECRET)
+            await node.ref(Mill, 2).doze()
+
+    await (await node.enqueue(crunch, 0)).result()
+    running = await node.enqueue(crunch, 60)
+    calling = asyncio.create_task(call())
+    file = tmp_path / "profile.html"
+    result = await command(node, "profile", "--seconds=3", "--json", f"--output={file}")
+    calling.cancel()
+    await running.cancel()
+
+    assert result.exit_code == 0, result
+    lines = {(row["kind"], row["name"]): row["line"] for row in json.loads(result.stdout)["work"][:3]}
+    assert lines["job", "hot.crunch"] == line_of("burn")
+    assert lines["handler", "Mill.grind"] == line_of("handler")
+    assert ("handler", "Mill.doze") not in lines
+    assert SECRET not in file.read_text()
+    assert "sum(range" not in file.read_text()
+    await asyncio.to_thread(check_page, file)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+async def test_a_worker_that_starts_meanwhile_is_sampled_and_a_second_profile_is_refused(node: Node) -> None:
+    profiling = asyncio.create_task(command(node, "profile", node.id[:4], "--seconds=10"))
+    await node.submit(hot_lines.burn, 3)
+    second = QueryOptions(node.address, node.cluster, 30, False, None, None).inquiry()
+    with pytest.raises(RefusedError, match="another profile"):
+        await second.ask(node.address, "profile", seconds=1, token="second")
+    result = await profiling
+    assert ["task", "burn"] in [line.split()[:2] for line in result.stdout.splitlines()], result
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 15), reason="has Python's sampler")
+async def test_without_the_sampler_the_error_says_what_to_do(node: Node) -> None:
+    result = await command(node, "profile", "--seconds=1")
+    assert result.exit_code == 1
+    assert "Python 3.15" in result.stdout
+
+
+@pytest.mark.thorough
+async def test_why_shows_the_line_on_which_c_code_holds_the_gil(node: Node) -> None:
+    driver = using(node.ref(Driver, "a"), timeout=60)
+    await driver.hold_the_gil(0)
+    holding = submit(driver.hold_the_gil, 8)
+    for _ in range(3):
+        await until_shown(node, f"at {line_of('gil')}", "why", "Driver", "a")
+    assert await holding == 0, "its sleep was cut short"
+
+
+async def test_runs_show_has_the_line_of_a_job_and_does_not_interrupt_it(node: Node) -> None:
+    handle = await node.enqueue(wait_in_c, 6)
+    await until_shown(node, line_of("job"), "runs", "show", handle.id)
+    assert await handle.result() == 0, "its sleep was cut short"
+
+
+async def test_tasks_has_the_line_of_a_task(node: Node) -> None:
+    task = asyncio.ensure_future(node.submit(nap, 60))
+    await until_shown(node, line_of("task"), "tasks")
+    task.cancel()
