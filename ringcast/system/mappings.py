@@ -64,10 +64,12 @@ def lock_for_reading(descriptor: int, start: int, size: int) -> None:
 
 def is_locked(descriptor: int, start: int = 0, size: int = 0) -> bool:
     """Return whether a reader has locked any of a range, or with a size of 0 of the rest. See `mappings_hold_locks`."""
-    assert sys.platform == "linux"
-    wanted = _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, size, 0)
-    kind: int = _LOCK.unpack(fcntl.fcntl(descriptor, _F_OFD_GETLK, wanted))[0]
-    return kind != fcntl.F_UNLCK
+    if sys.platform == "linux":
+        wanted = _LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, start, size, 0)
+        kind: int = _LOCK.unpack(fcntl.fcntl(descriptor, _F_OFD_GETLK, wanted))[0]
+        return kind != fcntl.F_UNLCK
+    else:
+        raise OSError("only Linux has such locks")
 
 
 @functools.cache
