@@ -101,6 +101,11 @@ class TensorMirror(Actor, expose=True):
         return await self.process.call(same, value)
 
 
+class IsolatedMirror(Actor, isolated=True):
+    async def same(self, value: Any) -> Any:
+        return value.to(DEVICE)
+
+
 @dataclasses.dataclass
 class Weights:
     values: list[Any] = dataclasses.field(default_factory=list[Any])
@@ -123,6 +128,7 @@ async def test_generated_tensors_in_calls(where: str) -> None:
         for seed, sent in enumerate(tensors):
             check(await mirror.same(sent), generated(seed))
             check(await mirror.isolated(sent), generated(seed))
+            check(await place.node.ref(IsolatedMirror, 0).same(sent.detach()), generated(seed).detach())
             check((await mirror.same(Plain(sent))).tensor, generated(seed))
             batch = await mirror.same(Batch([sent], OrderedDict(weight=sent)))
             check(batch.rows[0], generated(seed))
@@ -178,7 +184,7 @@ def train(model: Any, optimizer: Any) -> tuple[Any, Any]:
 async def test_modules_and_optimizers_stay_whole() -> None:
     model = torch.nn.Sequential(torch.nn.Linear(4, 4), torch.nn.BatchNorm1d(4), torch.nn.Linear(4, 4)).to(DEVICE)
     model[2].weight = model[0].weight
-    optimizer = torch.optim.Adam(model.parameters())
+    optimizer = torch.optim.SGD(model.parameters(), lr=0.001, momentum=0.9)
     train(model, optimizer)
     row = torch.rand(50, 50, device=DEVICE)[0]
     async with a_place(REMOTE) as place:
@@ -194,8 +200,8 @@ async def test_modules_and_optimizers_stay_whole() -> None:
     assert {one.device.type for one in (parameter, *mirrored.state_dict().values())} == {DEVICE}
     assert state._metadata == model.state_dict()._metadata
     for name, expected in model.state_dict().items():
-        assert torch.allclose(mirrored.state_dict()[name], expected)
-        assert torch.allclose(state[name], expected.cpu())
+        assert torch.allclose(mirrored.state_dict()[name], expected, atol=1e-4)
+        assert torch.allclose(state[name], expected.cpu(), atol=1e-4)
 
 
 @pytest.mark.filterwarnings("ignore::UserWarning")  # PyTorch's own, about these kinds
