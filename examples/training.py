@@ -4,7 +4,7 @@
     python examples/training.py
 
 Expect a line for every 25 steps, with a loss that falls. At step 100 the node of the parameter server is killed. The
-last line begins with ``trained for 300 steps``, and has an accuracy of over 95 %. Takes a quarter of a minute.
+last line begins with ``trained for 300 steps``, and has an accuracy of over 95 %. Takes under a minute.
 
 The network learns to tell two spirals apart. Each learner has its own part of the data, and its own process, so all
 four compute at once. The server saves its weights as a checkpoint, and continues from there on another node. A
@@ -29,7 +29,7 @@ KILL_AT = 100
 REPORT_EVERY = 25
 
 HIDDEN = 32
-LEARNING_RATE = 0.5
+LEARNING_RATE = 0.01
 MOMENTUM = 0.9
 
 Array = NDArray[np.float64]

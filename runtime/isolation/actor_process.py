@@ -46,6 +46,9 @@ if TYPE_CHECKING:
 
 FOR_AN_ACTOR = Dedication(ActorMain, job_kind="", has_loop=True)
 
+Cancellation = tuple[Any, ...]
+"""The arguments of a `CancelledError`. The error itself would form a cycle with each frame that holds it."""
+
 _NO_ARGUMENTS: PackedCall = (UNNUMBERED, None, None, None)
 
 YIELD_SECONDS = 1.0
@@ -147,7 +150,7 @@ class ActorProcess(LinkedProcess):
                     return
                 if cancellation is not None:
                     self.process.discard(reply[1])
-                    raise cancellation
+                    raise asyncio.CancelledError(*cancellation)
                 yield await self._outcome(reply, None)
                 is_open = False
                 self._continue_stream(name, is_wanted=True)
@@ -219,7 +222,7 @@ class ActorProcess(LinkedProcess):
         self.process.forget_call()
         self._lock.release()
 
-    async def _receive(self, limit: float | None) -> tuple[Reply, asyncio.CancelledError | None]:
+    async def _receive(self, limit: float | None) -> tuple[Reply, Cancellation | None]:
         """Wait for a reply. Return it with the cancellation that was passed on meanwhile, if any.
 
         `limit` is the timeout of the handler.
@@ -239,7 +242,7 @@ class ActorProcess(LinkedProcess):
                 if self._host.runners.is_closed:
                     process.kill()
                     raise
-                cancellation = error
+                cancellation = error.args
                 self._cancel(timeout_at)
 
         reply = self._reply
@@ -247,16 +250,17 @@ class ActorProcess(LinkedProcess):
         if reply is not None:
             return reply, cancellation
         self._on_gone()  # The actor must have failed before it can take its next message.
-        failure = self._error()
-        raise failure if cancellation is None or isinstance(failure, CallTimeout) else cancellation
+        if cancellation is None or isinstance(self._error(), CallTimeout):
+            raise self._error()
+        raise asyncio.CancelledError(*cancellation)
 
-    async def _outcome(self, reply: Reply, cancellation: asyncio.CancelledError | None) -> Any:
+    async def _outcome(self, reply: Reply, cancellation: Cancellation | None) -> Any:
         """Return the value in a reply, or raise what the handler has raised."""
         kind, payload = reply
         if kind in (protocol.RETURNED_QUICKLY, protocol.RETURNED, protocol.ITEM):
             return await self.process.packer.take_off_loop(payload)
         if kind == protocol.CANCELLED:
-            raise cancellation or asyncio.CancelledError
+            raise asyncio.CancelledError(*cancellation or ())
         error = await with_imports_in_thread(self.process.packer.load_error, payload)
         if kind == protocol.EXITED:
             raise error.__cause__ if isinstance(error.__cause__, SystemExit) else SystemExit(str(error))

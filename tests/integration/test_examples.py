@@ -223,7 +223,7 @@ def test_a_model_is_trained_although_the_node_of_its_server_is_killed() -> None:
     before, after = (
         [float(line.split()[-1]) for line in part if "loss" in line] for part in (lines[:killed], lines[killed:])
     )
-    assert (len(before), len(after)) == (4, 8)
+    assert (len(before), len(after)) == (4, 8), lines
     assert after[-1] < after[0] < before[-1] < before[0]  # it has gone on from its checkpoint
     assert lines[-1].startswith("trained for 300 steps")
     assert float(lines[-1].split()[-1].removesuffix("%")) > 95

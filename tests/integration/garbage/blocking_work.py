@@ -6,10 +6,11 @@ Work that is to be cut off lasts for an hour, so nothing here races with the rea
 from __future__ import annotations
 
 import asyncio
+import itertools
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 
-from ringcast import Actor, CallTimeout, Device, Node, RunCancelled, job, own_node, props, task, using
+from ringcast import Actor, CallTimeout, Device, Node, RunCancelled, handler, job, own_node, props, task, using
 
 from .work import IDLE_AFTER, LONG, MOMENT, SHORT_PAUSES, Plain, Refused, Work, raising
 
@@ -79,6 +80,29 @@ def run_in_object(_object: object, code: Callable[..., None], *args: object) -> 
     code(*args)
 
 
+class OwnProcess(Actor, name="garbage.OwnProcess", isolated=True, idle_after=IDLE_AFTER):
+    async def block(self, *, fails: bool) -> None:
+        block(0, fails)
+
+    @handler(timeout=MOMENT)
+    async def overrun(self, *, yields: bool) -> None:
+        if yields:
+            await asyncio.sleep(HOUR)
+        block(HOUR)
+
+    async def call_actors(self) -> None:
+        self.context.after(0, self.items_of_other)
+        await self.context.checkpoint(1)
+
+    async def items_of_other(self) -> None:
+        async for _ in self.context.ref(OwnProcess, "other").items():
+            break
+
+    async def items(self) -> AsyncIterator[int]:
+        for number in itertools.count():
+            yield number
+
+
 class Isolating(Actor, name="garbage.Isolating", idle_after=IDLE_AFTER):
     async def on_start(self) -> None:
         self.isolated = await self.context.isolate(object)
@@ -131,6 +155,19 @@ async def isolated_object(node: Node, number: int) -> None:
     await actor.block(fails=False)
     with raising(Refused):
         await actor.block(fails=True)
+
+
+@kind
+async def isolated_actor(node: Node, number: int) -> None:
+    actor = using(node.ref(OwnProcess, number), timeout=HOUR)
+    await actor.block(fails=False)
+    with raising(Refused):
+        await actor.block(fails=True)
+    await actor.call_actors()
+    await actor.items_of_other()
+    for yields in (True, False):
+        with raising(CallTimeout):
+            await actor.overrun(yields=yields)
 
 
 @kind
