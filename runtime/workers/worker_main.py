@@ -214,10 +214,9 @@ class WorkerMain:
     def _handle(self, message: Any) -> None:
         if type(message) is tuple:
             self._run(Order(*cast("Any", message)))
-        elif type(message) is Dedication and message.has_loop:
-            self._serve_on_loop(message)
         elif type(message) is Dedication:
-            self._serve_requests(message)
+            serve = self._serve_on_loop if message.has_loop else self._serve_requests
+            serve(message)
         else:
             self._enter(*message)
 

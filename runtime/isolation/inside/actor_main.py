@@ -128,8 +128,9 @@ class ActorMain:
     def _failure(self, error: BaseException) -> tuple[str, Payload]:
         if isinstance(error, asyncio.CancelledError) and self._is_cancelled:
             return protocol.CANCELLED, None
+        payload = self._packer.dump_error(error)
         is_exit = isinstance(error, SystemExit | BaseExceptionGroup) and not isinstance(error, Exception)
-        return protocol.EXITED if is_exit else protocol.RAISED, self._packer.dump_error(error)
+        return protocol.EXITED if is_exit else protocol.RAISED, payload
 
     def _reply(self, reply: tuple[str, Payload]) -> None:
         flush_streams()

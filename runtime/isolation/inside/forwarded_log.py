@@ -42,5 +42,6 @@ def _plain(value: Any, depth: int = _DEPTH_MAX) -> object:
     if depth and kind is dict:
         return {_plain(name, 0): _plain(part, depth - 1) for name, part in value.items()}
     if depth and kind in (list, tuple):
-        return kind(_plain(part, depth - 1) for part in value)
+        parts = [_plain(part, depth - 1) for part in value]
+        return parts if kind is list else tuple(parts)
     return repr(value)
