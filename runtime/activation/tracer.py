@@ -88,6 +88,10 @@ class TracerPort(Protocol):
         """Return the trace field that names the current span, if that is recorded."""
         ...
 
+    def context_for_process(self) -> Callable[[], object] | None:
+        """Return a function that can be pickled, and makes the present span current where it is called. Or None."""
+        ...
+
     def chain_name(self, field: str) -> str:
         """Return a trace field with a span's context replaced by its trace id."""
         ...

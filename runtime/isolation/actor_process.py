@@ -115,9 +115,9 @@ class ActorProcess(LinkedProcess):
         message = envelope.message
         name = message.name
         kind = protocol.TELL if envelope.reply_to is None else protocol.ASK
-        carried = self.process.carried.packed()
+        fields = self._turn_fields(envelope)
         call = self._pack(name, None, args, kwargs) if args or kwargs else _NO_ARGUMENTS
-        await self._begin(name, kind, call, name, caller_of(envelope), carried)
+        await self._begin(name, kind, call, *fields)
         try:
             quick_turns = self._quick_turns.pop(name, 0)
             # With many busy actors, the loop has other work meanwhile, and their processes run in parallel.
@@ -136,10 +136,8 @@ class ActorProcess(LinkedProcess):
         """Run a handler that streams. It computes each item when that is requested."""
         name = envelope.message.name
         limit = envelope.message.options.timeout
-        carried = self.process.carried.packed()
-        await self._begin(
-            name, protocol.STREAM, self._pack(name, None, args, kwargs), name, caller_of(envelope), carried
-        )
+        fields = self._turn_fields(envelope)
+        await self._begin(name, protocol.STREAM, self._pack(name, None, args, kwargs), *fields)
         is_open = False
         try:
             while True:
@@ -176,6 +174,12 @@ class ActorProcess(LinkedProcess):
         self.process.retire()
 
     # ---- requests --------------------------------------------------------------------------------
+
+    def _turn_fields(self, envelope: Envelope) -> tuple[object, ...]:
+        """Return what follows the call in the request for a handler."""
+        tracer = self._host.tracer
+        enter_span = None if tracer is None else tracer.context_for_process()
+        return envelope.message.name, caller_of(envelope), self.process.carried.packed(), enter_span
 
     def _pack(self, name: str, function: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> PackedCall:
         try:

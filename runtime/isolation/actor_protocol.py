@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 START = "start"
 """A call of the class, whose first argument is the `ActorFacts`. Runs the constructor and `on_start`."""
 ASK = "ask"
-"""A call without a function, the handler's name, the caller's identity, and the carried values."""
+"""A call without a function, the handler's name, the caller's identity, the carried values, and the current span."""
 TELL = "tell"
 """The same, but nobody takes the result."""
 STREAM = "stream"

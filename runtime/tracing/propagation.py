@@ -79,3 +79,9 @@ def decode(field: str | None) -> Context | None:
     headers = dict(zip(_HEADERS, field.partition(MARK)[0].split(" ", 2), strict=False))
     context = _TRACE.extract(headers, Context())
     return _BAGGAGE.extract(headers, context) if has_span(context) else None
+
+
+def attach_field(field: str) -> None:
+    """Make the span in a trace field current, for the rest of the running task."""
+    if (context := decode(field)) is not None:
+        attach(context)

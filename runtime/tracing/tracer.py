@@ -7,8 +7,9 @@ wraps `Host.invoke`, outside the middleware. In a trace that is not sampled no s
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
@@ -23,7 +24,7 @@ from ..activation.messages.delivery import DeliveryAttempt
 from ..activation.turns.carry import MARK
 from ..links.sealed_calls import SealedReplies
 from ..logs.trace_ids import trace_ids
-from .propagation import attach, chain_name, current_context, decode, detach, encode, has_span, is_sampled
+from .propagation import attach, attach_field, chain_name, current_context, decode, detach, encode, has_span, is_sampled
 from .spans import OpenSpan, Spans, is_traced
 
 if TYPE_CHECKING:
@@ -128,6 +129,11 @@ class Tracer:
         owner = None if link is None else link.peer
         opened = self._spans.message(SpanKind.PRODUCER if is_told else SpanKind.CLIENT, message, key, context, owner)
         return CallSpan(opened.span, opened.context, get_current_span(opened.context).get_span_context())
+
+    def context_for_process(self) -> Callable[[], object] | None:
+        """See `TracerPort.context_for_process`."""
+        context = current_context()
+        return partial(attach_field, encode(context)) if has_span(context) else None
 
     def field(self) -> str | None:
         """Return the trace field that names the current span, if that is recorded."""

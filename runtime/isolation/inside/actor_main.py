@@ -64,8 +64,9 @@ class ActorMain:
         """Act on a message of the node."""
         kind = message[0]
         if kind == protocol.ASK or kind == protocol.TELL or kind == protocol.STREAM:
-            _, call, name, caller, carried = message
-            self._turn_task = self._start_task(self._answer(self._handle(kind, call, name, carried), caller))
+            _, call, name, caller, carried, enter_span = message
+            work = self._handle(kind, call, name, carried, enter_span)
+            self._turn_task = self._start_task(self._answer(work, caller))
         elif kind == protocol.ANSWER:
             self._caller.on_reply(message[1])
         elif kind == protocol.NEXT:
@@ -138,7 +139,11 @@ class ActorMain:
             os._exit(reply[0] in (protocol.RAISED, protocol.EXITED))
         self._send(reply)
 
-    async def _handle(self, kind: str, call: PackedCall, name: str, carried: bytes) -> Payload:
+    async def _handle(
+        self, kind: str, call: PackedCall, name: str, carried: bytes, enter_span: Callable[[], object] | None
+    ) -> Payload:
+        if enter_span is not None:
+            enter_span()
         packer = self._packer
         args = packer.load(call[2]) or ()
         kwargs: dict[str, Any] = packer.load(call[3]) or {}

@@ -13,7 +13,11 @@ def turns() -> Iterator[Violation]:
         kind = "" if not call.is_sampled else "CONSUMER" if call.how == "tell" else "SERVER"
         expected = Seen(kind, call.trace) if call.trace else None
         for run in call.runs:
-            if run.seen != expected:
+            seen = run.seen
+            if seen is not None and call.is_sampled and call.target.kind.startswith("Apart"):
+                # An isolated actor sees only the ids of its turn's span, which for a tell begins a trace of its own.
+                seen = Seen(kind, call.trace if call.how == "tell" else seen.trace)
+            if seen != expected:
                 yield Violation(f"trace:{call.how}", f"expected {expected}: {call}")
         if not call.is_sampled and call.trace in record.traces_with_spans:
             yield Violation("trace:not-sampled", call)

@@ -366,6 +366,23 @@ async def test_carried_variables_pass_through_it(node: Node) -> None:
     assert await learner.run("tenants") == ("nobody", "nobody", "other")
 
 
+async def trace_id(_: Learner) -> int:
+    from opentelemetry import trace
+
+    return trace.get_current_span().get_span_context().trace_id
+
+
+@pytest.mark.slow
+async def test_its_handlers_are_in_the_trace_of_their_caller(monkeypatch: pytest.MonkeyPatch) -> None:
+    from opentelemetry import trace
+    from opentelemetry.sdk.trace import TracerProvider
+
+    monkeypatch.setattr(trace, "_TRACER_PROVIDER", TracerProvider(shutdown_on_exit=False))
+    async with Node(listen="127.0.0.1:0", discovery=[], config=NodeConfig(tracing=True)) as node:
+        with trace.get_tracer("test").start_as_current_span("request") as span:
+            assert await node.ref(Learner, 1).run("trace_id") == span.get_span_context().trace_id
+
+
 class Model(Actor, isolated=True, placement=Device("gpu")):
     async def device(self) -> tuple[str | None, str]:
         return self.context.device, os.environ["CUDA_VISIBLE_DEVICES"]
