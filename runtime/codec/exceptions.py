@@ -247,15 +247,17 @@ def _traceback(error: BaseException, node: str) -> str:
         # The error was never raised. An overloaded node creates many of these, so skip the costly formatting.
         return f"{heading}\n{type(error).__module__}.{type(error).__qualname__}: {text_of(error)}\n"
     try:
-        text = format_error(error, _skip_runtime_frames(error.__traceback__))
+        text = format_error(error, _skip_runtime_frames(error))
     except Exception as failed:
         text = f"<its traceback cannot be printed: {type(failed).__name__}>\n"
     return f"{heading}\n{text}"
 
 
-def _skip_runtime_frames(raised: TracebackType | None) -> TracebackType | None:
+def _skip_runtime_frames(error: BaseException) -> TracebackType | None:
     """Skip the runtime's frames before the handler's, which are uninformative and slow to format."""
-    return skip_modules(raised, _RUNTIME_PREFIX) or raised
+    of_handler = skip_modules(error.__traceback__, _RUNTIME_PREFIX)
+    is_passed_on = "remote_traceback" in vars(error)  # as from an isolated actor, whose frames are in that text
+    return of_handler if of_handler or is_passed_on else error.__traceback__
 
 
 def _attach_traceback(error: BaseException, remote: str) -> BaseException:

@@ -261,6 +261,7 @@ async def test_errors_fail_it_as_they_fail_any_actor(node: Node) -> None:
     with pytest.raises(ValueError, match="harmless") as raised:
         await learner.throw(ValueError("harmless"))
     assert "in throw" in raised.value.__notes__[-1]
+    assert "actor_process.py" not in raised.value.__notes__[-1]
     with pytest.raises(WrongArguments):
         await learner.add(1, 2)
     await tell(learner.add)  # a dead letter
