@@ -137,3 +137,29 @@ async def test_a_closed_pool_leaves_what_is_mapped_and_nothing_else(pool: BlockP
     assert block_mappings() <= before
     with pytest.raises(OSError, match="cannot be used"):
         pool.writer(1)
+
+
+async def test_a_part_that_a_slow_reader_drops_is_freed_too(pool: BlockPool) -> None:
+    sizes = [8 * BLOCK_BYTES, BLOCK_BYTES]
+    block = write(pool, *(b"x" * size for size in sizes))
+    images, labels = mapped(block, *sizes)
+    with open(f"/proc/self/fd/{block.address[1]}", "rb") as file:  # noqa: ASYNC230  it is in memory
+        del block
+        for _ in range(5):
+            pool._close_spare_files()
+        assert images[:] == b"x" * sizes[0]
+        del images
+        pool._close_spare_files()
+        assert os.fstat(file.fileno()).st_blocks * 512 == BLOCK_BYTES
+    assert not pool._files
+    assert labels[:] == b"x" * BLOCK_BYTES
+
+
+async def test_the_dropped_parts_of_a_quick_stream_do_not_pile_up(pool: BlockPool) -> None:
+    sizes = [8 * BLOCK_BYTES, BLOCK_BYTES]
+    labels = [mapped(write(pool, *(bytes([number]) * size for size in sizes)), *sizes)[1] for number in range(30)]
+    assert sum(os.fstat(file.descriptor).st_blocks * 512 for file in pool._files) < 15 * sum(sizes)
+    assert [one[:] for one in labels] == [bytes([number]) * BLOCK_BYTES for number in range(30)]
+    with_holes = pool._files[0]
+    del labels[0]
+    assert write(pool, bytes(sizes[0])).address[2] != with_holes.name
