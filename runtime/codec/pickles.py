@@ -1,11 +1,12 @@
 """The pickle fallback for types that the codec does not support, between nodes that allow it.
 
 cloudpickle is used, so that functions and classes from notebooks can be sent. Such code loads only on the same Python
-version (see `bytecode`). Four kinds of objects get special handling:
+version (see `bytecode`). Five kinds of objects get special handling:
 
 * A ref is sent as its parts, and bound to the node that loads it.
 * A class from an importable script (see `scripts`) or with `named` is sent by name, so that it keeps its identity.
 * An exception is rebuilt as in `error_parts`, regardless of its constructor's signature.
+* A read-only array is sent as a writable one, as it is outside a pickle.
 * Actors and `local_objects` are rejected, because a copy would be detached from the original.
 """
 
@@ -29,6 +30,7 @@ from ...actors.naming import (
     importable_name,
     wire_name,
 )
+from .buffers import reduce_writable
 from .error_parts import reduce_error
 from .explain import ACTOR_REFUSED
 from .local_objects import WithOwnLocks, is_unused_lock, local_reason
@@ -164,7 +166,7 @@ def _pickler_class() -> Callable[..., Any]:
                 _check_constructor(obj)
             if isinstance(obj, BaseException):
                 return reduce_error(obj)
-            return self._tensors.reduce(obj) or super().reducer_override(obj)
+            return reduce_writable(obj) or self._tensors.reduce(obj) or super().reducer_override(obj)
 
     return Pickler
 

@@ -78,9 +78,9 @@ class WorkerCalls:
         self._unread_bytes = 0
         """The total size of those files."""
         self._was_read = asyncio.Event()
+        """Is set whenever that size shrinks."""
         self._loading = asyncio.Lock()
         """Keeps the calls in order while one waits for an import."""
-        """Is set whenever that size shrinks."""
         self._refusal: Callable[[], BaseException] | None = None
         self._connection: _CallSocket | None = None
         self._is_closed = False

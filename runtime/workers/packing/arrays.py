@@ -1,4 +1,4 @@
-"""How NumPy arrays travel: they arrive writable, except that joblib's rule, `ArraySharing`, shares large ones."""
+"""`ArraySharing`: joblib's rule, under which large NumPy arrays are stored once and arrive read-only."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import sys
 import weakref
 from collections.abc import Callable
 from functools import partial
-from pickle import PickleBuffer
 from typing import Any
 
 from ..kept import Kept
@@ -119,26 +118,6 @@ def _shareable(array: Any) -> Any:
     """Return an array in a form whose data is stored beside the pickle, where workers share it."""
     base = sys.modules["numpy"].ndarray
     return base.view(array, base) if _is_view(array) else array
-
-
-def reduce_writable(value: Any, stand_in: Callable[[PickleBuffer], PickleBuffer] | None) -> Any:
-    """Return the reduction of an array that would arrive read-only, or be copied many times. Otherwise return None.
-
-    Args:
-        value: Any object that is being pickled.
-        stand_in: Returns a writable stand-in for a large buffer. It is None if all buffers stay inside the pickle.
-    """
-    if type(value) is not getattr(sys.modules.get("numpy"), "ndarray", None):
-        return None
-    is_large = value.nbytes >= FILE_BYTES
-    if value.flags.writeable and (value.flags.forc or not is_large):
-        return None
-    if stand_in is None or not is_large or not value.flags.forc:
-        return value.copy("K").__reduce_ex__(5)  # NumPy keeps only contiguous data out of the pickle
-    make, (data, *layout), *rest = value.__reduce_ex__(5)
-    if type(data) is PickleBuffer:  # It is not for objects and dates, which arrive writable in any case.
-        data = stand_in(data)
-    return make, (data, *layout), *rest
 
 
 # Pickles refer to the following functions by their names.

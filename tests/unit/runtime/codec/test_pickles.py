@@ -14,6 +14,7 @@ import threading
 import types
 from typing import Any
 
+import numpy as np
 import pytest
 
 from ringcast.actors.context import Context
@@ -40,6 +41,15 @@ def test_unknown_types_are_pickled_where_that_is_allowed(pickling: Codec) -> Non
     head, apart = pickling.pack_parts([big])
     assert len(apart) == 1
     assert pickling.unpack_parts(head, apart) == [big]
+
+
+@pytest.mark.parametrize("size", [4, OUT_OF_BAND])
+def test_a_read_only_array_in_a_pickled_object_arrives_writable(pickling: Codec, size: int) -> None:
+    array = np.frombuffer(bytes(range(4)) * size, "u1").reshape(2, -1).T
+    (back,) = pickling.unpack_parts(*pickling.pack_parts([types.SimpleNamespace(array=array)]))
+    assert np.array_equal(back.array, array)
+    assert back.array.flags.writeable
+    assert back.array.flags.f_contiguous
 
 
 def test_types_of_a_function_travel_by_value_only_with_pickle(codec: Codec, pickling: Codec) -> None:
