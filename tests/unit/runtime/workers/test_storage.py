@@ -71,6 +71,25 @@ async def test_a_neighbour_links_only_to_a_complete_file(new_files: NewFiles) ->
     assert reader.view(handle) == b"\1" * SIZE
 
 
+async def test_a_crowded_temporary_folder_is_listed_only_after_a_change(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def files_in_new_folder() -> Files:
+        folder, lock = make_folder(str(tmp_path))
+        assert lock is not None
+        os.close(lock)
+        return Files([folder])
+
+    listed: list[str] = []
+    list_folder = os.listdir
+    monkeypatch.setattr(os, "listdir", lambda path: listed.append(path) or list_folder(path))
+    reader = files_in_new_folder()
+    os.utime(tmp_path, (0, 0))
+    assert not any(reader.adopt(f"{SIZE}.{number}.node") for number in range(5))
+    assert listed == [str(tmp_path)]
+    assert reader.adopt(store(files_in_new_folder(), 1))
+
+
 @pytest.mark.parametrize("fault", ["open to others", "of another user"])
 async def test_a_folder_that_others_can_write_to_is_no_neighbour(new_files: NewFiles, fault: str) -> None:
     (holder, own), (reader, _) = new_files(), new_files()
