@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from ringcast import (
+    TEMPORARY,
     Actor,
     ActorStopped,
     After,
@@ -297,6 +298,24 @@ async def spawn(node: Node, number: int) -> None:
         child = await node.spawn(props(cls), name=f"{cls.__name__}-{number}")
         await child.answer()
         await node.stop(child)
+
+
+class Tidy(Plain, name="garbage.Tidy"):
+    async def on_start(self) -> None:
+        await self.context.enter(asyncio.TaskGroup())
+
+    async def on_stop(self, reason: str) -> None:
+        pass
+
+
+@kind
+async def temporary_spawn(node: Node, number: int) -> None:
+    for cls in (Plain, Tidy):
+        child = await node.spawn(props(cls), restart=TEMPORARY)
+        await child.answer()
+        await node.stop(child)
+    with raising(ActorStopped):
+        await (await node.spawn(props(Unstartable), restart=TEMPORARY)).answer()
 
 
 @kind
