@@ -168,12 +168,12 @@ async def test_a_tree_outlives_two_nodes_of_five_at_once() -> None:
 async def test_concurrent_spawns_of_one_name_create_one_actor() -> None:
     async with cluster(3) as (node, _), Node(cluster=node.cluster, hosts=[]) as other:
         await other.wait_for_members(5, timeout=10)
-        spawns = [one.spawn(props(Leaf, str(n)), name=f"n{n % 10}") for n in range(40) for one in (node, other)]
+        spawns = [one.spawn(props(Leaf, str(n % 10)), name=f"n{n % 10}") for n in range(40) for one in (node, other)]
         refs = await asyncio.gather(*spawns)
         words = {ref: await ref.word() for ref in refs}
         assert len(words) == 10
         hosts = {
-            ref: {await ref.where() for ref in (ref, await other.spawn(props(Leaf), name=f"n{n}"))}
+            ref: {await ref.where() for ref in (ref, await other.spawn(props(Leaf, str(n)), name=f"n{n}"))}
             for n, ref in enumerate(sorted(words, key=repr))
         }
         assert all(len(pids) == 1 for pids in hosts.values())
