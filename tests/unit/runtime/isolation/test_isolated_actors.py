@@ -449,6 +449,33 @@ async def test_the_death_of_its_process_fails_it(node: Node) -> None:
         assert await ended == "failed"
 
 
+class Quick(Actor, isolated=True, supervision=QUICKLY):
+    """Its handler answers at once, so that the node waits for it in place, except for a few numbers."""
+
+    def __init__(self) -> None:
+        self._count = 0
+
+    async def count(self, number: int) -> int:
+        if number == 100:
+            time.sleep(0.05)  # noqa: ASYNC251
+        elif number == 200:
+            submit(self.context.ref(Diary, "d").write, number)
+        elif number == 300:
+            raise ValueError(number)
+        elif number == 400:
+            os._exit(1)
+        self._count += 1
+        return self._count
+
+
+@on_processes
+async def test_a_burst_of_quick_turns_may_hold_any_other_kind(node: Node) -> None:
+    results = await asyncio.gather(*map(node.ref(Quick, 1).count, range(500)), return_exceptions=True)
+    seen = [type(result) if isinstance(result, Exception) else result for result in results]
+    assert seen == [*range(1, 301), ValueError, *range(301, 400), WorkerLost, *range(1, 100)]
+    assert await node.ref(Diary, "d").lines() == [200]
+
+
 class Successor(Actor, isolated=True, supervision=QUICKLY):
     async def on_start(self) -> None:
         former = await self.context.last_checkpoint()
