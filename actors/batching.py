@@ -78,7 +78,7 @@ def _takers_of(call: object) -> Callable[[], float]:
         ref, message = message_parts(call, "batched")
     except TypeError:
         return lambda: math.inf
-    if not message.may_begin or message.options.read_only or message.options.reentrant:  # several may run at once
+    if not message.may_begin or message.is_side or message.options.reentrant:  # several may run at once
         return lambda: math.inf
     return partial(working_actors, ref)
 

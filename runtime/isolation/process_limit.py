@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError
@@ -31,10 +32,14 @@ class ProcessLimit:
         """The activation of each process."""
         self._line = asyncio.Lock()
         self._waiting = 0
+        self._callers: Counter[Cell] = Counter()
+        """For a holder, how many of the starts in line its turn waits for."""
         self._was_freed = asyncio.Event()
 
     async def take(self, cell: Cell, what: str) -> None:
         """Wait for a place. Raise `ConfigError`, saying that the actor cannot do `what`, if none will be free."""
+        callers = Counter(self._callers_of(cell))
+        self._callers += callers
         self._waiting += 1
         try:
             if len(self._holders) >= self._limit:
@@ -50,6 +55,7 @@ class ProcessLimit:
                 self._holders.append(cell)
         finally:
             self._waiting -= 1
+            self._callers -= callers
 
     def release(self, cell: Cell) -> None:
         """Free the place of a process."""
@@ -60,27 +66,35 @@ class ProcessLimit:
         """Deactivate idle actors until as many are ending as there are starts in line."""
         isolated = [holder for holder in self._holders if holder.actor_class.is_isolated]
         lacking = self._waiting - sum(not holder.life.is_serving for holder in isolated)
-        unused = sorted(filter(is_unused, isolated), key=lambda holder: holder.last_used)
+        unused = [holder for holder in isolated if is_unused(holder) and not _is_never_idle(holder)]
+        unused.sort(key=lambda holder: holder.last_used)
         for holder in unused[: max(lacking, 0)]:
             holder.retire("idle")
 
     def _require_hope(self, cell: Cell, what: str) -> None:
-        if not any(_may_make_way(holder, cell) for holder in self._holders):
+        # A turn that waits for a start in line cannot end first. This start may have got more callers meanwhile.
+        stuck = {caller for caller in (*self._callers, *self._callers_of(cell)) if not caller.is_idle}
+        if not any(_may_make_way(holder, stuck) for holder in self._holders if holder is not cell):
             raise ConfigError(
                 f"{cell.name} cannot {what}: node {cell.host.node_id} has reached "
                 f"NodeConfig(max_isolated={self._limit}). Raise that limit, stop the actors and close the objects "
                 "that are no longer needed, or share a few of them through a pool"
             )
 
+    def _callers_of(self, waiter: Cell) -> list[Cell]:
+        """Return the holders whose turns wait for an activation."""
+        callers = [entry[:2] for envelope in waiter.calls()[:2] for entry in envelope.chain]
+        return [holder for holder in self._holders if (holder.actor_class.name, holder.key) in callers]
 
-def _may_make_way(holder: Cell, waiter: Cell) -> bool:
-    """Return whether an activation is going to give up its process, or to become idle, while another waits."""
-    if holder is waiter or not holder.actor_class.is_isolated:
+
+def _may_make_way(holder: Cell, stuck: set[Cell]) -> bool:
+    """Return whether an activation is going to give up its process, or to become idle."""
+    if not holder.actor_class.is_isolated:
         return False
-    if not holder.life.is_serving:
+    return not holder.life.is_serving or not (holder in stuck or _is_never_idle(holder))
+
+
+def _is_never_idle(holder: Cell) -> bool:
+    if holder.spawn_state is not None or holder.actor_class.actor.options.idle_after is None:
         return True
-    if holder.spawn_state is not None or any(isinstance(one, CellTimer) and one.repeats for one in holder.timers or ()):
-        return False
-    # Its turn may be waiting for the very actor that needs its place.
-    chains = (envelope.chain for envelope in waiter.calls()[:2])
-    return not any(entry[:2] == (holder.actor_class.name, holder.key) for chain in chains for entry in chain)
+    return any(isinstance(timer, CellTimer) and timer.repeats for timer in holder.timers or ())

@@ -59,6 +59,8 @@ def _cycle_error(cell: Cell, envelope: Envelope) -> CallCycle:
     callers = [display(class_name, key) for class_name, key, _, _ in envelope.chain if class_name not in nameless]
     path = " -> ".join([*callers, cell.name])
     remedy = "use context.send()" if cell.actor_class.is_durable else "mark the handler @handler(reentrant=True)"
+    if cell.actor_class.is_isolated:
+        remedy = "with submit() if the turn need not wait for its reply"
     what = (
         f"{cell.name}.{method} was called by a chain of asks that waits for {cell.name} itself: {path}; "
         f"make the call with tell(), or {remedy}"

@@ -108,15 +108,16 @@ class ActorMain:
         """Run a request as a turn, and send its reply."""
         turn = ForwardedTurn(caller)
         forwarded_turn.set(turn)
-        task = self._running = asyncio.current_task()
+        loop = asyncio.get_running_loop()
+        task = self._running = asyncio.current_task(loop)
         began = monotonic()
         try:
             payload = await work
             is_quick = monotonic() - began < protocol.QUICK_SECONDS
             reply = protocol.RETURNED_QUICKLY if is_quick else protocol.RETURNED, payload
-        except GeneratorExit:
-            raise
         except BaseException as error:
+            if isinstance(error, GeneratorExit) and asyncio.current_task(loop) is not task:
+                raise  # This coroutine is being closed, as when a simulation kills the process.
             reply = self._failure(error)
         turn.is_running = False
         self._running = None
@@ -159,14 +160,19 @@ class ActorMain:
             function = current_function(cls, message)
         running = function(self._actor, *args, **kwargs)
         if kind == protocol.STREAM:
-            return await self._stream(name, running)
+            return await self._stream(running)
         result = await running
-        return None if kind == protocol.TELL else self._pack(name, result)
+        try:
+            return None if kind == protocol.TELL else self._pack(result)
+        except CodecError as error:
+            from ...links.calls import unencodable_reply  # late: it imports much of a node
 
-    async def _stream(self, name: str, items: AsyncGenerator[object]) -> None:
+            raise unencodable_reply(self._name, name, packer.node, error) from error
+
+    async def _stream(self, items: AsyncGenerator[object]) -> None:
         async with contextlib.aclosing(items):
             async for item in items:
-                self._reply((protocol.ITEM, self._pack(name, item)))
+                self._reply((protocol.ITEM, self._pack(item)))
                 self._is_item_wanted = asyncio.get_running_loop().create_future()
                 # A timeout of the generator's own may cancel this task, but only the node's request may end the wait.
                 was_cancelled = await hold_until(self._is_item_wanted)
@@ -175,13 +181,13 @@ class ActorMain:
                 if not self._is_item_wanted.result():
                     break
 
-    def _pack(self, name: str, result: object) -> Payload:
+    def _pack(self, result: object) -> Payload:
         try:
             return self._packer.dump(result, is_result=True).payload
         except CodecError as error:
             raise CodecError(
-                f"{self._name}.{name} has run, but its result cannot be pickled to leave the actor's process: "
-                f"{reason_of(error)}; keep that value in the actor, and return plain data"
+                f"a result cannot be pickled to leave the process of {self._name}: {reason_of(error)}; "
+                "keep that value in the actor, and return plain data"
             ) from None
 
     # ---- the start and the end -------------------------------------------------------------------

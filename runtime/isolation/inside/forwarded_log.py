@@ -39,9 +39,26 @@ def _plain(value: Any, depth: int = _DEPTH_MAX) -> object:
     kind: Any = type(value)  # pyright: ignore[reportUnknownVariableType]
     if kind in _PLAIN_TYPES:
         return value
-    if depth and kind is dict:
-        return {_plain(name, 0): _plain(part, depth - 1) for name, part in value.items()}
+    if isinstance(value, float):  # such as NumPy's, which JSON shows as a number
+        return float(value)
+    if depth and isinstance(value, dict):
+        items = cast("dict[object, object]", value).items()
+        return {name if type(name) in _PLAIN_TYPES else str(name): _plain(part, depth - 1) for name, part in items}
     if depth and kind in (list, tuple):
         parts = [_plain(part, depth - 1) for part in value]
         return parts if kind is list else tuple(parts)
-    return repr(value)
+    return _Shown(value)
+
+
+class _Shown:
+    """Looks like an object to the log's renderers: that of JSON uses `str`, and that of the console `repr`."""
+
+    def __init__(self, value: object) -> None:
+        self._str = str(value)
+        self._repr = repr(value)
+
+    def __str__(self) -> str:
+        return self._str
+
+    def __repr__(self) -> str:
+        return self._repr

@@ -198,3 +198,19 @@ async def test_a_batch_is_open_until_it_is_full_or_an_actor_is_free(
             callers.append(asyncio.create_task(one(number)))
             await asyncio.sleep(0.01)
         assert await asyncio.gather(*callers) == [count for count in expected for _ in range(count)]
+
+
+class IsolatedModel(TimedModel, isolated=True):
+    pass
+
+
+@simulated
+async def test_an_isolated_actor_takes_one_batch_at_a_time_also_for_a_read_only_handler() -> None:
+    async with cluster(1) as c:
+        one = batched(c.nodes[0].ref(IsolatedModel, 0).concurrent_sizes)
+        await one(0)
+        callers: list[asyncio.Task[int]] = []
+        for number in range(4):
+            callers.append(asyncio.create_task(one(number)))
+            await asyncio.sleep(0.01)
+        assert await asyncio.gather(*callers) == [1, 3, 3, 3]

@@ -5,26 +5,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
+import json
 import os
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextvars import ContextVar
 from dataclasses import dataclass
+from pathlib import PurePosixPath
 from typing import Any
 
+import numpy as np
 import pytest
 from structlog.testing import capture_logs
 
 import ringcast
 from ringcast import (
+    EXECUTED,
     TEMPORARY,
     Actor,
     ActorStopped,
     Backoff,
     CallCycle,
+    CallError,
     CallTimeout,
     ChildSpec,
-    CodecError,
     ConfigError,
     Device,
     DurableActor,
@@ -250,6 +254,10 @@ async def exit_program(_: Learner) -> None:
     raise SystemExit(3)
 
 
+async def exit_generator(_: Learner) -> None:
+    raise GeneratorExit
+
+
 async def return_a_generator(_: Learner) -> object:
     return (number for number in range(3))
 
@@ -265,8 +273,11 @@ async def test_errors_fail_it_as_they_fail_any_actor(node: Node) -> None:
     with pytest.raises(WrongArguments):
         await learner.add(1, 2)
     await tell(learner.add)  # a dead letter
-    with pytest.raises(CodecError, match="has run, but its result"):
+    with pytest.raises(CallError, match="ran, but its reply cannot travel") as unsent:
         await learner.run("return_a_generator")
+    assert unsent.value.certainty is EXECUTED
+    with pytest.raises(RemoteError, match="GeneratorExit"):
+        await learner.run("exit_generator")
     await tell(learner.run, "return_a_generator")
     assert await learner.add(1) == 2
 
@@ -535,6 +546,35 @@ async def test_a_start_is_refused_if_nobody_can_make_way(node: Node) -> None:
     assert "ConfigError" in str(raised.value) or isinstance(raised.value.__cause__, ConfigError)
 
 
+class Keeper(Learner, idle_after=None):
+    pass
+
+
+@everywhere(config=TWO)
+async def test_an_actor_that_is_never_idle_does_not_make_way(node: Node) -> None:
+    keeper = node.ref(Keeper, "first")
+    await keeper.add(1)
+    for key in "ab":
+        await node.ref(Learner, key).add(1)
+    await node.ref(Keeper, "second").add(1)
+    with pytest.raises(ActorStopped, match="max_isolated=2"):
+        await node.ref(Learner, "late").add(1)
+    assert await keeper.add(1) == 2
+
+
+async def call_a_partner(learner: Learner) -> int:
+    await learner.diary.write("ready")
+    await learner.diary.lines(2)
+    return await learner.context.ref(Learner, f"partner of {learner.context.key}").add(1)
+
+
+@everywhere(config=TWO)
+async def test_actors_that_each_wait_for_a_start_do_not_wait_for_each_other(node: Node) -> None:
+    outcomes = await broadcast([node.ref(Learner, key) for key in "ab"], Learner.run, "call_a_partner")
+    assert outcomes.count(1) == 1
+    assert "max_isolated=2" in str(outcomes)
+
+
 # ---- its context and its refs ----
 
 
@@ -548,8 +588,9 @@ async def use_refs(learner: Learner) -> list[Any]:
         break
     with pytest.raises(CallCycle):
         await diary.call_back(learner.context.me)
-    with pytest.raises(CallCycle):
+    with pytest.raises(CallCycle) as raised:
         await learner.context.me.add(1)
+    assert "reentrant" not in str(raised.value)  # That would be refused.
     with pytest.raises(CallCycle):
         await asyncio.to_thread(ringcast.own_node().call, diary.call_back, learner.context.me)
     with pytest.raises(CallTimeout):
@@ -701,11 +742,14 @@ async def test_it_looks_up_and_stops_another_actor(node: Node) -> None:
     assert await node.ref(Diary, "d").lines() == ["stop other stopped"]
 
 
+FIELDS = {"loss": np.float64(0.5), "rate": np.float32(2), "file": PurePosixPath("/model")}
+
+
 async def log(learner: Learner) -> None:
     try:
         raise ValueError("diverged")
     except ValueError:
-        learner.context.log.bind(run=1).exception("step %d failed", 3, at=[Position(3)])
+        learner.context.log.bind(run=1).exception("step %d failed", 3, at=[Position(3)], more=FIELDS)
 
 
 @on_processes
@@ -715,7 +759,8 @@ async def test_its_node_writes_its_log(node: Node) -> None:
     with capture_logs() as lines:
         await learner.run("log")
     (line,) = (line for line in lines if line["event"] == "step 3 failed")
-    assert (line["run"], line["at"], line["node"]) == (1, ["Position(step=3)"], node.id)
+    assert (line["run"], repr(line["at"]), line["node"]) == (1, "[Position(step=3)]", node.id)
+    assert json.dumps(line["more"], default=str) == json.dumps(FIELDS, default=str)
     assert "Learner" in line["actor"]
     assert isinstance(line["exc_info"], ValueError)
 
