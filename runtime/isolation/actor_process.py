@@ -27,7 +27,7 @@ from ..activation.context.activation_context import caller_of
 from ..activation.lifecycle.ending import CANCEL_TIMEOUT
 from ..activation.tasks.runner import SLICE
 from ..activation.turns.carry import names_of
-from ..codec.deferred_imports import with_imports_in_thread
+from ..codec.deferred_imports import NotImported, import_in_thread, with_imports_in_thread, without_imports
 from ..workers.dedicated.links import ProcessLinks, RunningCall
 from ..workers.dedicated.process import DedicatedProcess
 from ..workers.dedicated.requests import UNNUMBERED, PackedCall, Reply, reason_of
@@ -337,12 +337,20 @@ class ActorProcess(LinkedProcess):
             case (protocol.CANCEL_TIMER, number, withdraw):
                 self._context.cancel_timer(number, withdraw)
             case (protocol.LOG, level, fields, error):
-                if error is not None:
-                    fields["exc_info"] = self.process.packer.load_error(error)
-                getattr(self._context.log, level)(fields.pop("event", None), **fields)
+                self._log(level, fields, error)
             case _:
                 if cell.lifespan is not None:
                     cell.lifespan.fail_actor()
+
+    def _log(self, level: str, fields: dict[str, Any], error: Payload) -> None:
+        """Write a line of the actor's log. If its exception needs a library, do so once a thread has imported that."""
+        if error is not None:
+            try:
+                fields["exc_info"] = without_imports(self.process.packer.load_error, error)
+            except NotImported as missing:
+                import_in_thread(missing.module).add_done_callback(lambda _: self._log(level, fields, error))
+                return
+        getattr(self._context.log, level)(fields.pop("event", None), **fields)
 
     def _set_timer(self, number: int, name: str, payload: Payload) -> None:
         try:

@@ -16,11 +16,12 @@ from types import ModuleType
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from ringcast import Actor, Node, NodeConfig, RemoteError, props, register
 from ringcast.actors.pickler import dumps
 from tests.unit.runtime.codec.samples import make_codec
-from tests.unit.runtime.places import REMOTE, a_place, new_cluster, raised
+from tests.unit.runtime.places import REMOTE, a_place, eventually, new_cluster, raised
 
 LIBRARY = """
 import threading
@@ -106,6 +107,22 @@ async def test_what_needs_its_class_is_imported_in_a_thread(library: str, way: s
         [result] = await asyncio.gather(outcome(node, way, library, what), return_exceptions=True)
     module = sys.modules[library]
     assert type(result) is (module.Value if what == "value" else module.Detailed)
+    assert module.importing_thread is not threading.current_thread()
+
+
+class Reporter(Actor, isolated=True):
+    async def report(self, library: str) -> None:
+        self.context.log.error("it has failed", exc_info=importlib.import_module(library).Detailed())
+
+
+@pytest.mark.slow
+async def test_an_error_that_an_isolated_actor_logs_is_imported_in_a_thread(library: str) -> None:
+    async with a_node() as node:
+        with capture_logs() as lines:
+            await node.ref(Reporter, 1).report(library)
+            await eventually(lambda: any(line["event"] == "it has failed" for line in lines))
+    module = sys.modules[library]
+    assert [type(line["exc_info"]) for line in lines if line["event"] == "it has failed"] == [module.Detailed]
     assert module.importing_thread is not threading.current_thread()
 
 
