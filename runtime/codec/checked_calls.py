@@ -61,11 +61,16 @@ def construct_checked(cls: type, received: Values, make: Callable[[Values], Any]
         CodecError: If a second construction changes the fields again.
     """
     made = make(received)
+    check_idempotent(cls, made, received, make)
+    return made
+
+
+def check_idempotent(cls: type, made: object, received: Values, make: Callable[[Values], Any]) -> None:
+    """Raise `CodecError` if `make` has changed values in making a record, and would change them again."""
     changed = changed_in(made, received)
     if changed:  # normalizing values is allowed, if a second pass leaves them unchanged
         now = {name: getattr(made, name) for name in changed if hasattr(made, name)}
         refuse_changed(cls, changed_in(make({**received, **now}), now))
-    return made
 
 
 def changed_in(made: object, values: Mapping[str, object]) -> list[str]:

@@ -133,3 +133,55 @@ async def test_the_limit_of_values_counts_each_record() -> None:
         assert await client.ref(Desk, 1).count([Line(1)] * 500) == 500
         with pytest.raises(CodecError, match="max_values"):
             await client.ref(Desk, 1).count([Line(1)] * 700)
+
+
+@dataclass
+class Signup:
+    email: str
+    form: dict[str, Any]
+
+    def __post_init__(self) -> None:
+        checked["signup"] += 1
+        self.email = self.email.strip()
+        if self.form.pop("is_admin", False):
+            raise ValueError("nobody may sign up as an admin")
+
+
+class Visit(pydantic.BaseModel):
+    page: str
+
+    @pydantic.field_validator("page")
+    @classmethod
+    def stripped(cls, page: str) -> str:
+        checked["visit"] += 1
+        return page.strip()
+
+
+class Reception(Actor, expose=True):
+    async def count(self, records: list[Signup] | list[Visit]) -> int:
+        return len(records)
+
+
+@pytest.mark.parametrize("length", [2, 50])
+@simulated(tls=True)
+async def test_a_refused_record_gets_no_second_try_with_what_its_validator_has_left(length: int) -> None:
+    async with cluster(1) as c:
+        client = await c.client()
+        signups = [Signup("ann@example.com", {}) for _ in range(length)]
+        signups[-1].form["is_admin"] = True
+        with pytest.raises(CodecError, match="nobody may sign up as an admin"):
+            await client.ref(Reception, 1).count(signups)
+
+
+@simulated(tls=True)
+async def test_a_record_that_its_validator_changes_is_validated_twice() -> None:
+    async with cluster(1) as c:
+        client = await c.client()
+        signups = [Signup("", {}) for _ in range(50)]
+        visits = [Visit.model_construct(page=" /home ") for _ in range(50)]
+        for signup in signups:
+            signup.email = " ann@example.com "
+        checked.clear()
+        await client.ref(Reception, 1).count(signups)
+        await client.ref(Reception, 1).count(visits)
+        assert checked == {"signup": 100, "visit": 100}
