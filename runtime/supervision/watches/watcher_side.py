@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.cancellation import shielded
@@ -16,6 +17,7 @@ from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from ....actors.ref import ActorRef, require_ref
+from ...activation.context.activation_context import open_transaction
 from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, SlicedWork, consume, run_to_end
 from ...transport import rpc
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
     from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
     from ..supervision import Supervision
+
+type _WatchChange = Callable[[Cell, ActorRef], Awaitable[None]]
 
 
 class WatcherSide:
@@ -66,8 +70,18 @@ class WatcherSide:
 
     async def watch_for(self, cell: Cell, ref: Any) -> None:
         """Call the `on_terminated` of `cell`'s actor when `ref` ends, even if the watcher has moved by then."""
+        await self._after_spawn(self._watch_for, cell, require_ref(ref, "watch"))
+
+    async def _after_spawn(self, change: _WatchChange, cell: Cell, ref: ActorRef) -> None:
+        """Begin or end a watch. In a durable turn that spawns the target, that waits for the save, as the spawn does."""
+        transaction = open_transaction()
+        if transaction is not None and ref in self._supervision.spawner.unfinished:
+            transaction.defer(partial(change, cell, ref))
+        else:
+            await change(cell, ref)
+
+    async def _watch_for(self, cell: Cell, target_ref: ActorRef) -> None:
         table = self.table
-        target_ref = require_ref(ref, "watch")
         watcher = cell.actor_class.name, cell.key
         target = target_ref._type_name, target_ref._key
         existing = table.find(watcher, target)
@@ -116,7 +130,9 @@ class WatcherSide:
 
     async def unwatch_for(self, cell: Cell, ref: Any) -> None:
         """End the watch that `cell`'s actor has on `ref`, even one that is still on its way from a former node."""
-        target_ref = require_ref(ref, "unwatch")
+        await self._after_spawn(self._unwatch_for, cell, require_ref(ref, "unwatch"))
+
+    async def _unwatch_for(self, cell: Cell, target_ref: ActorRef) -> None:
         watcher = cell.actor_class.name, cell.key
         target = target_ref._type_name, target_ref._key
         watch = self.table.find(watcher, target)
