@@ -73,7 +73,7 @@ class WatcherSide:
         await self._after_spawn(self._watch_for, cell, require_ref(ref, "watch"))
 
     async def _after_spawn(self, change: _WatchChange, cell: Cell, ref: ActorRef) -> None:
-        """Begin or end a watch. In a durable turn that spawns the target, that waits for the save, as the spawn does."""
+        """Begin or end a watch. If a durable turn spawns the target, do that after the save, like the spawn."""
         transaction = open_transaction()
         if transaction is not None and ref in self._supervision.spawner.unfinished:
             transaction.defer(partial(change, cell, ref))
