@@ -24,13 +24,13 @@ import sys
 import tempfile
 import time
 import uuid
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Generator
 from dataclasses import asdict, dataclass, field
 from typing import Annotated
 
 import httpx
 import uvicorn
-from fastapi import Body, FastAPI
+from fastapi import Body, FastAPI, HTTPException
 from fastapi.responses import HTMLResponse, StreamingResponse
 
 from ringcast import At, CallError, DurableActor, Node, Seeds, StoreError, handler, run, using
@@ -46,18 +46,21 @@ PAGE = """<!doctype html><html lang="en"><meta charset="utf-8"><title>Auction</t
 <script>
 const $ = id => document.getElementById(id), events = new EventSource("events");
 let now, mine;  // the standing, and this page's last bid
-function outcome() {
-  if (now.price === mine.price && now.bidder === mine.bidder) return "Your bid was accepted.";
+function outcome() {  // Only the reply tells, because somebody else may bid the same price under the same name.
   if (mine.reply === "pending") return "Sending your bid…";
-  if (mine.reply === "lost") return "Your bid got no answer, and is not the highest.";
   if (mine.reply === "refused") return "Your bid was refused.";
-  return now.price > mine.price ? "You were outbid." : "Your bid was accepted.";
+  if (mine.reply === "accepted") return now.price > mine.price ? "You were outbid." : "Your bid was accepted.";
+  const isAlike = now.price === mine.price && now.bidder === mine.bidder;
+  return `Your bid got no answer, and ${isAlike ? "the highest has your name and price" : "is not the highest"}.`;
 }
 function show() {
-  $("price").textContent = `${now.is_sold ? "Sold to" : "Highest bid:"} ${now.bidder}, ${now.price}`;
+  const isAway = !now?.is_sold && events.readyState !== EventSource.OPEN;
+  const standing = now && `${now.is_sold ? "Sold to" : "Highest bid:"} ${now.bidder}, ${now.price}`;
+  $("price").textContent = isAway ? "The auction's server is away." : standing;
   $("answer").textContent = mine ? outcome() : "";
-  $("raise").disabled = now.is_sold || mine?.reply === "pending";
+  $("raise").disabled = isAway || now.is_sold || mine?.reply === "pending";
 }
+events.onerror = show;
 events.onmessage = event => {
   now = JSON.parse(event.data);
   show();
@@ -129,6 +132,7 @@ class Site:
         self.topic = node.topic(f"lot {key}", Standing)
         self.accepted: list[tuple[int, str]] = []
         self.has_visitor = False
+        self.is_closing = False
         self.app = FastAPI()
         self.app.get("/")(self.page)
         self.app.get("/events")(lambda: StreamingResponse(self.events(), media_type="text/event-stream"))
@@ -140,25 +144,46 @@ class Site:
 
     async def bid(self, bidder: Bidder, price: Annotated[int, Body(lt=10**9)]) -> bool:
         once = using(self.lot, idempotency_key=uuid.uuid4().hex)  # makes it safe to repeat the bid
-        while True:
+        while not self.is_closing:
             with contextlib.suppress(CallError, StoreError):
                 if is_accepted := await once.bid(bidder, price):
                     self.accepted.append((price, bidder))
                 return is_accepted
             await asyncio.sleep(0.1)
+        raise HTTPException(503)
 
     async def events(self) -> AsyncIterator[str]:
         async with self.topic.subscribe(buffer=1) as inbox:  # a slow page needs only the latest
             now = await self.lot.standing()  # after subscribing, so that no change falls in between
-            while True:
+            while not self.is_closing:
                 yield f"data: {json.dumps(asdict(now))}\n\n"
                 if now.is_sold:
                     return
                 try:
-                    now = max(now, await asyncio.wait_for(anext(inbox), 3))
+                    now = max(now, await asyncio.wait_for(anext(inbox), 1))
                 except TimeoutError:  # a killed node may have saved a change without publishing it
                     with contextlib.suppress(CallError, StoreError):
                         now = await self.lot.standing()
+
+
+class ServerWithoutSignals(uvicorn.Server):
+    """Leaves Ctrl-C to the program, which has to stop its bots and its streams before the server."""
+
+    @contextlib.contextmanager
+    def capture_signals(self) -> Generator[None]:
+        yield
+
+
+@contextlib.asynccontextmanager
+async def serving(site: Site, listener: socket.socket) -> AsyncGenerator[None]:
+    server = ServerWithoutSignals(uvicorn.Config(site.app, log_level="error", ws="none", timeout_graceful_shutdown=30))
+    task = asyncio.create_task(server.serve([listener]))
+    try:
+        yield
+    finally:
+        site.is_closing = True
+        server.should_exit = True
+        await task
 
 
 async def bot(name: str, address: str) -> Standing:
@@ -206,9 +231,7 @@ async def main(seconds: float, port: int) -> int:
         workers = dict(await asyncio.gather(*(start(stack, node.cluster, node.address, store) for _ in range(2))))
         await node.wait_for_members(3)
         site = Site(node, "desk")
-        server = uvicorn.Server(uvicorn.Config(site.app, log_level="error", ws="none", timeout_graceful_shutdown=1))
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(server.serve([listener]))
+        async with serving(site, listener), asyncio.TaskGroup() as tasks:
             print(f"the auction is open at {address}", flush=True)
             async with site.topic.subscribe() as inbox:
                 bots = [tasks.create_task(bot(name, address)) for name in ("ann", "bob", "cy")]
@@ -224,7 +247,8 @@ async def main(seconds: float, port: int) -> int:
             verdict = "every accepted bid is stored, and the page showed the result" if is_right else "WRONG RESULT"
             print(f"sold to {bidder!r} for {price} after {len(stored)} bids: {verdict}", flush=True)
             limit.reschedule(None)
-            server.should_exit = not site.has_visitor  # who may want to reload the result
+            if site.has_visitor:  # who may want to reload the result
+                await asyncio.Event().wait()
     return 0 if is_right else 1
 
 

@@ -1,7 +1,7 @@
 """A chat service with a pydantic-ai agent, whose answers and approvals outlast a reload, a crash and a release.
 
     pip install 'ringcast[pydantic-ai,postgresql]' fastapi uvicorn
-    uvicorn --app-dir examples --workers 3 assistant.web:app --timeout-graceful-shutdown 1
+    uvicorn --app-dir examples --workers 3 assistant.web:app --timeout-graceful-shutdown 10
 
 Open the address that uvicorn prints. A scripted model answers. It calls a tool if you say "mail hello". If you say
 "refund 950", it waits until you approve that at /inbox. With ``RINGCAST_STORE=postgresql://…``, each refund is also a

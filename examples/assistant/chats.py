@@ -16,13 +16,15 @@ from ringcast import DurableActor, RunCancelled, handler, provided, start, store
 
 from .accounts import Account
 
+STOPPED = "The user has stopped this call."
+FAILED = "The answer has failed during this call, which may have taken effect."
 
-def with_all_results(messages: list[ModelMessage]) -> list[ModelMessage]:
-    """Return the messages of a stopped answer, with a result for each tool call. Providers insist on that."""
+
+def with_all_results(messages: list[ModelMessage], text: str) -> list[ModelMessage]:
+    """Return the messages of an unfinished answer, with `text` for each missing result. Providers insist on one."""
     calls = [call for message in messages if isinstance(message, ModelResponse) for call in message.tool_calls]
     requests = [message for message in messages if isinstance(message, ModelRequest)]
     answered = {getattr(part, "tool_call_id", None) for request in requests for part in request.parts}
-    text = "The user has stopped this call."
     stopped = [
         ToolReturnPart(call.tool_name, text, call.tool_call_id) for call in calls if call.tool_call_id not in answered
     ]
@@ -52,14 +54,17 @@ class Chat(DurableActor[None], name="assistant.Conversation"):
         with capture_run_messages() as messages:
             try:
                 result = await self.agent.run(text, message_history=history)  # each model call and tool call is a step
-            except RunCancelled:
+            except Exception as error:
                 # Its tools may have acted, which the user must see, and the model must know for the next question.
                 earlier = {None, *(message.run_id for message in history)}
                 new = [message for message in messages if message.run_id not in earlier]
                 parts = [part for message in new for part in message.parts if isinstance(part, ToolReturnPart)]
                 await self.context.step("report", self._report, [part.model_response_str() for part in parts])
-                stopped = ModelMessagesTypeAdapter.dump_json(with_all_results(new))
-                await self.context.step("remember", self._remember, stopped, 0)
+                is_stopped = isinstance(error, RunCancelled)
+                has_calls = any(isinstance(message, ModelResponse) and message.tool_calls for message in new)
+                if is_stopped or has_calls:  # A question that the provider has refused would fail the next ones too.
+                    whole = with_all_results(new, STOPPED if is_stopped else FAILED)
+                    await self.context.step("remember", self._remember, ModelMessagesTypeAdapter.dump_json(whole), 0)
                 raise
         await self.context.step("remember", self._remember, result.new_messages_json(), result.usage.total_tokens)
         return result.output

@@ -27,12 +27,12 @@ async def as_text(run: RunHandle[str], after: str | None) -> AsyncIterator[str]:
             if event.is_restart or event.item["type"] == "TEXT_MESSAGE_CONTENT":
                 piece = None if event.is_restart else event.item["delta"]
                 yield f"id: {event.position}\ndata: {json.dumps([event.step, piece])}\n\n"
-            elif event.item["type"] == "CUSTOM":  # what the tools of a stopped answer have done, from chats.py
+            elif event.item["type"] == "CUSTOM":  # what the tools of an unfinished answer have done, from chats.py
                 results = event.item["value"]
         await run.result()
     except NodeStopped:
         return
     except Exception as error:
         is_stopped = await run.status() == "cancelled"
-        problem = " ".join(["Stopped.", *results]) if is_stopped else str(error).partition("\n")[0]
+        problem = " ".join(["Stopped." if is_stopped else str(error).partition("\n")[0], *results])
     yield f"event: end\ndata: {json.dumps(problem)}\n\n"

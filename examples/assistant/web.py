@@ -1,10 +1,13 @@
 """The routes. Any worker serves any chat, wherever its actor runs."""
 
+import signal
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 
 from fastapi import Body, FastAPI, Header
-from fastapi.responses import FileResponse, StreamingResponse
+from fastapi.responses import FileResponse
 from pydantic_ai import Agent
 
 from ringcast import Node, RunHandle, using
@@ -14,6 +17,7 @@ from .agent import open_agent
 from .chats import Chat
 from .inbox import inbox_routes
 from .refunds import Database, open_database
+from .shutdown import EventStream, end_streams_at
 from .streams import as_ag_ui, as_text
 
 Question = Annotated[str, Body(embed=True, max_length=10_000)]
@@ -21,7 +25,14 @@ Key = Annotated[str | None, Header(min_length=1, max_length=100)]  # a question 
 
 
 def create_app(node: Node) -> FastAPI:
-    app = FastAPI(lifespan=node.lifespan)
+    @asynccontextmanager
+    async def lifespan(app: FastAPI) -> AsyncGenerator[None]:
+        async with node.lifespan(app):
+            end_streams_at(signal.SIGINT)
+            end_streams_at(signal.SIGTERM)
+            yield
+
+    app = FastAPI(lifespan=lifespan)
     app.include_router(inbox_routes(node))
 
     @app.get("/")
@@ -37,14 +48,14 @@ def create_app(node: Node) -> FastAPI:
         return await using(node.ref(Chat, name), idempotency_key=idempotency_key).ask(text)
 
     @app.get("/chats/{name}/answers/{id}")
-    async def follow(name: str, id: str, last_event_id: Annotated[str | None, Header()] = None) -> StreamingResponse:
+    async def follow(name: str, id: str, last_event_id: Annotated[str | None, Header()] = None) -> EventStream:
         run = RunHandle(node.ref(Chat, name).answer, id)
-        return StreamingResponse(as_text(run, last_event_id), media_type="text/event-stream")
+        return EventStream(as_text(run, last_event_id))
 
     @app.api_route("/chats/{name}/answers/{id}/ag-ui", methods=["GET", "POST"])  # the protocol's clients post
-    async def events(name: str, id: str) -> StreamingResponse:
+    async def events(name: str, id: str) -> EventStream:
         run = RunHandle(node.ref(Chat, name).answer, id)
-        return StreamingResponse(as_ag_ui(run), media_type="text/event-stream")
+        return EventStream(as_ag_ui(run))
 
     @app.post("/chats/{name}/interrupt")
     async def interrupt(name: str) -> int:

@@ -21,7 +21,7 @@ node = Node()
 app = FastAPI(lifespan=node.lifespan)
 
 LINES_SHOWN = 50
-ROOM_NAME = r"^[A-Za-z0-9_-]{1,40}$"
+ROOM_NAME = r"^[\w-]{1,40}$"
 RoomName = Annotated[str, Path(pattern=ROOM_NAME)]
 UserName = Annotated[str, Query(pattern=r"\S", max_length=20)]
 
@@ -52,7 +52,7 @@ async def room_status(name: RoomName) -> dict[str, int]:
 async def talk(socket: WebSocket, name: str, user: UserName, after: str = "") -> None:
     if not re.fullmatch(ROOM_NAME, name):
         await socket.accept()  # A browser cannot tell a refused handshake from an outage, and would try for ever.
-        raise WebSocketException(status.WS_1008_POLICY_VIOLATION, "name a room with up to 40 of a-z, 0-9, _ and -")
+        raise WebSocketException(status.WS_1008_POLICY_VIOLATION, "name a room with up to 40 letters, digits, _ and -")
 
     room = node.ref(Room, name)
     online = node.presence(f"rooms/{name}", User)

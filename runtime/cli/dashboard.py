@@ -64,7 +64,8 @@ async def _serve(options: QueryOptions, address: str, token_file: str | None, op
     stopping = asyncio.Event()
     on_stop(stopping.set)
     observer = ClusterObserver(inquiry, shows_values=values)
-    server = Server(Starlette(routes=dashboard_routes(observer, access)), listen(host, port))
+    routes = dashboard_routes(observer, access, options.to_reach_cluster)
+    server = Server(Starlette(routes=routes), listen(host, port))
     try:
         url = f"http://{server.address}/"
         text = f"Dashboard of cluster {options.cluster}: {url}\nIt is {access.audience}. Ctrl-C stops it."

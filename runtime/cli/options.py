@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import functools
 import math
+import os
 from collections.abc import Callable, Coroutine, Generator, Sequence
 from dataclasses import dataclass
 from typing import Any, Concatenate
@@ -75,6 +76,19 @@ class QueryOptions:
         with contextlib.suppress(NoAnswerError):
             asyncio.run(inquiry.first())
         return inquiry.trust
+
+    def to_reach_cluster(self) -> list[str]:
+        """Return the options with which another command, in any directory, reaches the same cluster."""
+        words = ["--cluster", self.cluster]
+        if self.node is not None:
+            words += ["--node", self.node]
+        files: dict[str, Any] = {"--secret": self.secret}
+        if isinstance(self.tls, Certificates):
+            files |= {"--tls-ca": self.tls.ca, "--tls-cert": self.tls.cert, "--tls-key": self.tls.key}
+        for option, path in files.items():
+            if path:
+                words += [option, os.path.abspath(path)]
+        return [*words, "--no-tls"] if self.tls is False else words
 
     def _other_trust(self, trust: Trust) -> Trust | None:
         files = [] if trust.is_named else existing_secrets(self.cluster)

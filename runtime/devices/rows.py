@@ -2,6 +2,9 @@
 
 from typing import NotRequired, TypedDict
 
+REFUSAL_SHOWN = 60.0
+"""Seconds for which a refused job is reported."""
+
 
 class DeviceRow(TypedDict):
     """One of a node's devices, with those on the whole machine who hold it or wait for it."""
@@ -21,7 +24,7 @@ class DeviceWaitRow(TypedDict):
     who: str
     need: str
     age: float
-    """Seconds since it got in line, which it does anew after each turn."""
+    """Seconds since it got in line, which it does anew after each turn. With `is_refused`, since the last refusal."""
     waits_for: str
     is_stuck: bool
     """Whether the end of tasks and jobs would not help, because actors have the devices or no member has any."""

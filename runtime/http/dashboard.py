@@ -3,7 +3,7 @@
 Programs may use these routes. If the cluster does not answer, the status is 503, or the event is named `unavailable`.
 
 * `GET api/overview`: The document of `ringcast top --json`. Rates need two requests. `blocked` is present during a
-  stall.
+  stall. `command_options` is what the page adds to each command.
 * `GET api/actor?name=Cart+c-7`: The document of `ringcast why --json`. 400 for a malformed name, 404 for an unknown
   class.
 * `GET api/events`: An overview every 2 seconds, as server-sent events. A mounted app ends the stream after 10 seconds.
@@ -15,6 +15,7 @@ import asyncio
 import contextlib
 import json
 import math
+import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from typing import Protocol
 
@@ -72,8 +73,20 @@ class _EventStream(StreamingResponse):
             await self.stream_response(send)
 
 
-def dashboard_routes(source: DocumentSource, access: DashboardAccess, stream_seconds: float = math.inf) -> list[Route]:
-    """Return the routes. An event stream ends after `stream_seconds`, and the browser then opens another."""
+def dashboard_routes(
+    source: DocumentSource,
+    access: DashboardAccess,
+    command_options: Callable[[], list[str]],
+    stream_seconds: float = math.inf,
+) -> list[Route]:
+    """Return the routes.
+
+    `command_options` returns those with which a command reaches the cluster. An event stream ends after
+    `stream_seconds`, and the browser then opens another.
+    """
+
+    async def current_overview() -> Mapping[str, object]:
+        return {**await source.overview(), "command_options": shlex.join(command_options())}
 
     async def index(request: Request) -> Response:
         refusal = access.refusal(request)
@@ -84,7 +97,7 @@ def dashboard_routes(source: DocumentSource, access: DashboardAccess, stream_sec
         return response
 
     async def overview(request: Request) -> Response:
-        return Response(*await _document(source.overview()), media_type="application/json")
+        return Response(*await _document(current_overview()), media_type="application/json")
 
     async def actor(request: Request) -> Response:
         name = request.query_params.get("name", "")
@@ -95,7 +108,9 @@ def dashboard_routes(source: DocumentSource, access: DashboardAccess, stream_sec
 
     async def events(request: Request) -> Response:
         unbuffered = {"X-Accel-Buffering": "no"}  # for nginx
-        return _EventStream(_events(source, stream_seconds), headers=unbuffered, media_type="text/event-stream")
+        return _EventStream(
+            _events(current_overview, stream_seconds), headers=unbuffered, media_type="text/event-stream"
+        )
 
     return [
         Route("/", index),
@@ -128,9 +143,9 @@ async def _document(answer: Awaitable[Mapping[str, object]]) -> tuple[str, int]:
         return json.dumps({"error": str(error)}), status
 
 
-async def _events(source: DocumentSource, seconds: float) -> AsyncIterator[str]:
+async def _events(overview: Callable[[], Awaitable[Mapping[str, object]]], seconds: float) -> AsyncIterator[str]:
     end = monotonic() + seconds
     while (began := monotonic()) < end:
-        text, status = await _document(source.overview())
+        text, status = await _document(overview())
         yield f"data: {text}\n\n" if status == 200 else f"event: unavailable\ndata: {text}\n\n"
         await asyncio.sleep(began + EVERY - monotonic())

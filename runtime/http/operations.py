@@ -49,7 +49,9 @@ def operations_app(
         body, content_type = await scraper.scrape(request.headers.get("accept", ""))
         return Response(body, headers={"Content-Type": content_type})
 
-    dashboard = dashboard_routes(LoopBridge(vitals), access, stream_seconds)
+    dashboard = dashboard_routes(
+        LoopBridge(vitals), access, lambda: vitals().reports.options_to_reach(), stream_seconds
+    )
     routes = [Route("/livez", livez), Route("/readyz", readyz), Route("/metrics", metrics), *dashboard]
     return Starlette(routes=routes, middleware=[Middleware(_with_whole_path)])
 

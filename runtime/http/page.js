@@ -42,8 +42,9 @@ function patch(parent, ...children) {
 // ---- Values
 
 const count = n => n.toLocaleString("en", { maximumFractionDigits: n < 10 ? 1 : 0 });
-const clock = at => new Date(at * 1000).toLocaleTimeString("en-GB");
-const moment = at => new Date(at * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" });
+// Times are in UTC, as in the nodes' own sentences and in the commands.
+const moment = at => new Date(at * 1000).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "long", timeZone: "UTC" });
+const clock = at => moment(at).split(", ").at(-1);
 const code = text => el("code", {}, text);
 const soft = text => el("p", { class: "soft" }, text);
 const flagged = (text, isBad) => el("span", { class: isBad ? "warn" : null }, text);
@@ -55,9 +56,11 @@ const queryFor = fields => String(new URLSearchParams(Object.entries(fields).fil
 const hashFor = fields => "#" + (queryFor(fields) || "all"); // an empty one would scroll to the top
 const hashWith = changes => hashFor({ ...chosen(), ...changes });
 const link = (actor, text) => el("a", { href: hashWith({ actor }), "data-actor": actor }, text ?? code(actor));
+// The options that reach the cluster go before the arguments, which may follow a "--".
+const inCluster = line => line.replace(/ (runs |state |queue )?\S+/, name => `${name} ${overview.command_options}`);
 // A line may not break at the hyphens of an option.
-const command = (line, kind) => el("code", { class: kind },
-  line.split(/(--[a-z-]+)/).map((part, index) => index % 2 ? el("span", {}, part) : part));
+const command = line => el("code", { class: "command" },
+  inCluster(line).split(/(--[a-z-]+)/).map((part, index) => index % 2 ? el("span", {}, part) : part));
 
 function duration(seconds) {
   const units = [[172800, 86400, "d"], [5400, 3600, "h"], [90, 60, "min"], [1, 1, "s"], [1e-3, 1e-3, "ms"], [1e-9, 1e-6, "µs"]];
@@ -74,8 +77,9 @@ function fromNow(at) {
 // A backtick between the shell's quotes belongs to somebody's text, and must stay in the command that is copied.
 const COMMAND = /`(ringcast (?:[^`'"]|'[^']*'|"[^"]*")*)`/;
 const withCommands = sentence => sentence.split(COMMAND).map((part, index) => index % 2 ? command(part) : part);
-// An application's error may repeat anybody's text, which must not look like a command that the page advises.
-const QUOTES_AN_ERROR = ["failed_runs", "retrying"];
+// A key or an error may be anybody's text, which must not look like a command that the page advises. Any headline may
+// have such text. So may the details of these rules, which have no commands.
+const QUOTES_OTHERS = /dead_letters|no_node|no_device|silent|overloaded/;
 
 /** Draws the jobs that have ended in each minute, with the failed ones at the foot of its bar. */
 function minuteBars({ ended_by_minute: ended, failed_by_minute: failed }) {
@@ -120,7 +124,7 @@ const errorTable = (counted, selection) => ({
       el("p", {}, el("strong", {}, code(`${name}.${group.method}`)), " ", el("span", { class: "bad" }, group.error), " ",
         el("a", { href: searchHash(group.unique_id, name) }, "Example"), " · ",
         el("a", { href: hashFor({ ...selection(group), class: name, error: `^${group.exception}:` }) }, "List")),
-      command(group.command, "command"),
+      command(group.command),
     ]),
     number(counted, "count", trouble),
     number("first", "first_at", moment),
@@ -154,7 +158,7 @@ const TABLES = {
       number("messages/s", "rate"),
       number("handler time", "handler_ms", millis),
       number("messages wait", "waiting", n => flagged(count(n), n >= 50)),
-      number("failures", "failures", trouble),
+      number("failures so far", "failures", trouble),
     ],
   },
   queues: {
@@ -239,8 +243,8 @@ const TABLES = {
     empty: "None.",
     columns: [
       text("what", "event", (event, row) =>
-        [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), " ", row.actor && link(row.actor), soft(withCommands(row.why))]),
-      text("node", "node", nodeName),
+        [el("span", { class: row.level === "warning" ? "warn" : "bad" }, event), " ", row.actor && link(row.actor), soft(row.why)]),
+      text("last on", "node", nodeName),
       number("times", "times"),
       number("last at", "at", clock),
     ],
@@ -316,8 +320,8 @@ function showAttention() {
   $("attention").hidden = !attention.length;
   patch($("todo"),
     attention.map(one => el("li", { class: one.grave ? "bad" : "warn" },
-      el("strong", {}, QUOTES_AN_ERROR.includes(one.rule) ? one.what : withCommands(one.what)),
-      soft([withCommands(one.detail), " ", one.actor && link(one.actor, "Show")]),
+      el("strong", {}, one.what),
+      soft([QUOTES_OTHERS.test(one.rule) ? one.detail : withCommands(one.detail), " ", one.actor && link(one.actor, "Show")]),
       blocked && el("pre", {}, blocked.stack))),
     causes.omitted && el("li", { class: "soft" },
       el("button", { "data-table": "todo" }, isExpanded ? "Show fewer" : `Show ${count(causes.omitted)} more`),
@@ -400,7 +404,7 @@ function showLost(reason) {
 /** Splits a sentence around the given actors' names, and makes those links. */
 function linked(sentence, actors) {
   const actor = actors.find(name => name && sentence.includes(name));
-  if (!actor) return withCommands(sentence);
+  if (!actor) return [sentence];
   return sentence.split(actor).flatMap((part, index) => [index && link(actor), ...linked(part, actors)]);
 }
 
@@ -410,8 +414,9 @@ function explanation(why) {
   const [className] = why.actor.split(/[[(]/), runs = [...why.runs ?? []];
   const withRun = (sentence, { id }) => [el("a", { href: searchHash(id, className) }, id), sentence.slice(id.length)];
   const isListed = why.actor.endsWith("]"); // the runs of spawned actors cannot be searched for
-  const lines = why.lines.map(([label, sentence]) =>
-    [el("dt", {}, label), el("dd", {}, label === "run" && isListed ? withRun(sentence, runs.shift()) : linked(sentence, actors))]);
+  const shown = (label, sentence) => label === "run" && isListed ? withRun(sentence, runs.shift())
+    : /^(name it|any open|tasks of) /.test(sentence) ? withCommands(sentence) : linked(sentence, actors);
+  const lines = why.lines.map(([label, sentence]) => [el("dt", {}, label), el("dd", {}, shown(label, sentence))]);
   return [el("p", { role: "status" }, el("strong", {}, why.headline)), el("dl", {}, lines)];
 }
 
@@ -485,7 +490,7 @@ const runOwner = run => run.method === "run" && run.actor === `${run.class}['${r
 function runNotes(run) {
   // Only a job stores why it is blocked.
   const blocked = run.status === "blocked" && (run.blocked_reason ?? overview.undelivered.find(row => row.id === run.unique_id)?.error);
-  const error = run.error ?? (blocked ? withCommands(blocked) : run.attempt_error ?? run.step_error);
+  const error = run.error ?? (blocked || run.attempt_error || run.step_error);
   const next = run.status === "waiting" && run.next_attempt_at;
   const notes = [run.attempt_error && `Attempt ${run.attempt} failed.`, next && `Next attempt: ${moment(next)}.`, isHeard(run) && HEARD];
   return [error && soft(error), notes.some(Boolean) && soft(notes.filter(Boolean).join(" "))];
@@ -558,7 +563,7 @@ function timeline(run, isOnlyMatch) {
     run.failure && el("p", { class: "bad" }, run.failure),
     run.waits_for_device && el("p", {}, `It waits for ${run.waits_for_device}.`),
     isHeard(run) && soft(HEARD),
-    run.status === "failed" && soft(["To retry it: ", command(`ringcast runs retry ${run.unique_id}`, "command")]),
+    run.ancestors?.map(id => soft(["It is a step of ", el("a", { href: searchHash(id) }, "its parent"), "."])),
     valueLine("Arguments", run.arguments),
     run.result !== "null" && valueLine("Result", run.result),
     run.approvals?.map(one => el("p", {}, "The approval ", code(one.name), " asks: ", code(one.request ?? "…"))),
@@ -567,8 +572,9 @@ function timeline(run, isOnlyMatch) {
         el("span", { class: "number" }, "took")),
       shown),
     traceback(run.traceback),
+    run.commands.map(([purpose, line]) => soft([purpose, ": ", command(line)])),
     run.arguments === null && soft("Its arguments and the results of its steps were not kept. The handler's keep= option keeps them."),
-    !("arguments" in run) && soft(["For its arguments, results and traceback, run ", code(`ringcast runs show ${run.unique_id}`), "."]));
+    !("arguments" in run) && soft(["For its arguments, results and traceback: ", command(`ringcast runs show ${run.unique_id}`)]));
 }
 
 async function loadRuns() {

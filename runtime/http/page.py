@@ -32,6 +32,7 @@ _NEEDLESS = {
         | [ ]?//.* | /\*.*?\*/
         | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()\[?&|<>*!"`])
         | (?<!\w)\n | \n(?!\w) | [,;]\s*(?=})      # so each statement needs its semicolon
+        | ,\s*(?=\]) | \b(?P<const>const)\b
         | [ ](?=[+-][ ]) | (?<=[ ][+-])[ ](?![+-])
         """,
         re.VERBOSE,
@@ -60,4 +61,8 @@ def _source(suffix: str) -> str:
     """Return a file without the comments, spaces and quotes that a browser does not need."""
     lines = Path(__file__).with_name(f"page.{suffix}").read_text("utf-8").splitlines(keepends=True)
     text = "".join(line.lstrip(" ") for line in lines)
-    return _NEEDLESS[suffix].sub(lambda match: match["literal"] or "", text)
+    return _NEEDLESS[suffix].sub(_shortened, text)
+
+
+def _shortened(match: re.Match[str]) -> str:
+    return "let" if match.lastgroup == "const" else match["literal"] or ""

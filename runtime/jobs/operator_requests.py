@@ -135,6 +135,7 @@ class JobRequests:
             "step_count": len(steps),
             "steps": steps,
             "approvals": [],
+            "ancestors": _parents(job),
         }
         if device := self.awaited_device(job):
             answer["waits_for_device"] = device

@@ -7,12 +7,12 @@ the whole cluster, and the table of failures has the details.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from .failures import FailureGroup, failures_in, retry_command, retrying_in
 from .finding import Attention, finding
 from .run_queues import run_queues_in
-from .shapes import NodeReport, RefusedJobsRow, RunQueueRow
+from .shapes import FailureRow, NodeReport, RefusedJobsRow, RunQueueRow
 from .wording import clipped, counted, duration
 
 HELD_BACK_AFTER = 60.0
@@ -23,6 +23,8 @@ def of_jobs(reports: list[NodeReport]) -> Iterator[Attention]:
     """Apply all rules about jobs."""
     yield from map(_failed, _by_exception(failures_in(reports)))
     yield from map(_retrying, _by_exception(retrying_in(reports)))
+    steps = [row for report in reports for row in report.get("retrying_steps", ())]
+    yield from map(_retrying_steps, _by_exception(steps))
     yield from _refused(reports)
     yield from _lost_nodes(reports)
     for queue in sorted(run_queues_in(reports), key=lambda queue: queue["name"]):
@@ -30,15 +32,15 @@ def of_jobs(reports: list[NodeReport]) -> Iterator[Attention]:
         yield from _held_back(queue, reports)
 
 
-def _by_exception(groups: list[FailureGroup]) -> list[list[FailureGroup]]:
+def _by_exception[Group: FailureRow](groups: list[Group]) -> list[list[Group]]:
     """Gather the groups of all handlers that have the same class of exception. The most frequent comes first."""
-    causes: dict[str, list[FailureGroup]] = {}
+    causes: dict[str, list[Group]] = {}
     for group in groups:
         causes.setdefault(group["exception"], []).append(group)
     return sorted(causes.values(), key=lambda groups: -_total(groups))
 
 
-def _total(groups: list[FailureGroup]) -> int:
+def _total(groups: Iterable[FailureRow]) -> int:
     return sum(group["count"] for group in groups)
 
 
@@ -64,6 +66,17 @@ def _retrying(groups: list[FailureGroup]) -> Attention:
     what = f"{counted(total, 'job')} of {functions} {_are(total)} retrying after {clipped(largest['error'])}"
     detail = f"They have attempts left. Once the cause is fixed, `{command}` makes the next one immediately."
     return finding("retrying", what, detail)
+
+
+def _retrying_steps(rows: list[FailureRow]) -> Attention:
+    latest = max(rows, key=lambda row: row["last_at"])
+    handlers = clipped(f"{latest['actor_class']}.{latest['method']}")
+    if others := len({(row["actor_class"], row["method"]) for row in rows}) - 1:
+        handlers += f" and {counted(others, 'other handler')}"
+    total = _total(rows)
+    what = f"{counted(total, 'run')} of {handlers} {_are(total)} retrying a step after {clipped(latest['error'])}"
+    command = f"ringcast runs show {shlex.quote(latest['unique_id'])}"
+    return finding("retrying", what, f"The step has tries left. `{command}` shows the latest, with its next try.")
 
 
 def _refused(reports: list[NodeReport]) -> Iterator[Attention]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import time
 from collections import deque
 from collections.abc import Mapping
@@ -16,6 +18,7 @@ from .errors import NoAnswerError
 from .overview import Overview, build_overview
 from .rates import Load
 from .run_search import Row, RunSearch
+from .runs import next_commands
 from .shapes import MemberRow, NodeReport
 from .shared_result import SharedResult
 from .why import Why, explain
@@ -28,6 +31,8 @@ RUNS_LISTED = 20
 ARGUMENTS_KEPT = 200
 SEARCH_SECONDS = 1.0
 """After this time, a search returns what it has. So no number of runs makes a request time out."""
+STEP_ERRORS_KEPT = 10.0
+"""Seconds for which the errors of the steps of listed runs are not read again."""
 
 _CONDITIONS = ("error", "group", "handler", "dead_lettered")
 """The fields of a query that take a `RunSelector`."""
@@ -47,6 +52,8 @@ class ClusterObserver:
         self._looked = monotonic()
         self._arguments: dict[str, str | None] = {}
         """The arguments of recently listed runs, by unique id."""
+        self._step_errors: dict[str, tuple[float, str | None]] = {}
+        """The same for the errors of their steps, each after the monotonic time at which it was read."""
 
     async def overview(self) -> Overview:
         """Return the overview, which callers share and must not change. The first one has no rates yet.
@@ -64,6 +71,7 @@ class ClusterObserver:
         """Return the run of a ``class``, ``row`` and ``unique_id``, or else a page of runs.
 
         A page can be limited by any of ``class``, ``status``, ``id`` and `_CONDITIONS`. It begins ``after`` a place.
+        An ``id`` that no run has is taken for the start of one.
         If the answer ``is_unfinished``, the search has run out of time, and can be continued behind its ``after``.
         """
         search = RunSearch(self._cluster, is_loose=True)
@@ -72,31 +80,51 @@ class ClusterObserver:
             shown = await search.shown(run, values=self._shows_values)
             if not self._shows_values:  # A node of 0.12 sends the requests in any case. Until 0.14.
                 shown["approvals"] = [approval | {"request": None} for approval in shown.get("approvals", ())]
-            return shown
+            return shown | {"commands": list(next_commands(shown))}
         hosts = await search.hosts()
         chosen = {name: member for name, member in hosts.items() if query.get("class") in (None, "", name)}
         status = query.get("status") or None
         has_conditions = any(map(query.get, _CONDITIONS))
         stopped_at = None
-        if query.get("id"):
-            matches = await search.all_with_id(chosen, query["id"])
+        id = query.get("id", "")
+        if id and (matches := await search.all_with_id(chosen, id)):
             if has_conditions:
                 matches = await search.selected_among(chosen, _selector(query), matches)
             matches.sort(key=lambda row: row["place"])
             found = [
                 row for row in matches if status in (None, row["status"]) and row["place"] > query.get("after", "")
             ]
-        elif has_conditions:
+        elif id or has_conditions:
             found, stopped_at = await search.newest_selected(
-                chosen, _selector(query), query.get("after", ""), RUNS_LISTED + 1, SEARCH_SECONDS
+                chosen, _selector(query), query.get("after", ""), RUNS_LISTED + 1, SEARCH_SECONDS, id_start=id
             )
         else:
             found = await search.page(chosen, status, query.get("after"), RUNS_LISTED + 1)
         after = found[RUNS_LISTED - 1]["place"] if len(found) > RUNS_LISTED else stopped_at
         runs = found[:RUNS_LISTED]
+        await self._add_step_errors(search, hosts, runs)
         if self._shows_values:
             await self._add_arguments(search, runs)
         return {"classes": list(hosts), "runs": runs, "after": after, "is_unfinished": stopped_at is not None}
+
+    async def _add_step_errors(self, search: RunSearch, hosts: Mapping[str, MemberRow], runs: list[Row]) -> None:
+        """Give waiting workflows the ``step_error`` that they retry. That takes their histories, so it is kept."""
+        now = monotonic()
+        known = {id: read for id, read in self._step_errors.items() if now - read[0] < STEP_ERRORS_KEPT}
+        waiting = [
+            run for run in runs if run["status"] == "waiting" and run.keys().isdisjoint(("attempt", "step_error"))
+        ]
+        unread = [run for run in waiting if run["unique_id"] not in known]
+        known |= {run["unique_id"]: (now, None) for run in unread}
+        with contextlib.suppress(NoAnswerError, TimeoutError):  # The list is useful without them.
+            async with asyncio.timeout(SEARCH_SECONDS):
+                with_any_error = await search.selected_among(hosts, RunSelector(["waiting"], error=""), unread)
+                known |= {run["unique_id"]: (now, run.get("step_error")) for run in with_any_error}
+        self._step_errors = known
+        for run in waiting:
+            _, error = known[run["unique_id"]]
+            if error is not None:
+                run["step_error"] = error
 
     async def _add_arguments(self, search: RunSearch, runs: list[Row]) -> None:
         """Give the runs that have an error their ``arguments``. Each takes a request, so the answers are kept."""

@@ -241,6 +241,11 @@ class Reports:
         """Return why this node cannot write to its ``data_dir``, if its last attempt has failed or hangs."""
         return self.checkpoints.disk_fault or self._membership.disk_fault
 
+    def options_to_reach(self) -> list[str]:
+        """Return the options with which a command reaches this node. The secret's place differs between machines."""
+        words = ["--cluster", self.node.cluster, "--node", self.node.address]
+        return words if self._trust.is_encrypted else [*words, "--no-tls"]
+
     def hosted_names(self) -> frozenset[str]:
         """Return the names of the classes that this node announces."""
         return self._membership.me.hosts

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any
 
 from .shapes import RunRow, StepRow
-from .wording import clipped, counted
+from .wording import clipped, counted, shell_word
 
 LISTED = 5
 """The oldest runs of an actor that its description has."""
@@ -72,6 +73,26 @@ def step_text(step: StepRow) -> str:
         case status, _:
             how = f"{status} after {tries}" if step["tries"] else status
     return f"{step['name']!r}: {how}" + ("" if step["error"] is None else f": {step['error']}")
+
+
+def next_commands(run: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield what an operator can do about a run that `RunSearch.shown` describes, each with its shell command."""
+    id = shell_word(run["unique_id"])
+    yield "To read its output", f"ringcast logs --run {id}"
+    for approval in run.get("approvals", ()):
+        name: str = approval["name"]
+        # With the name, a command that is pasted late cannot answer the run's next approval. But a terminal acts on a
+        # control character even between quotes.
+        words = f"{id} {'-- ' * name.startswith('-')}{shell_word(name)}" if name.isprintable() else id
+        yield f"To approve {name!r}", f"ringcast runs approve {words}"
+        yield f"To deny {name!r}", f"ringcast runs deny {words}"
+    if run["status"] != "failed":
+        return
+    if run["ended"] is not None and run.get("ancestors"):
+        why = "Its parent starts a new one to try again, so a retry of this one could do the work twice"
+        yield f"{why}. To see the parent", f"ringcast runs show {shell_word(run['ancestors'][0])}"
+    else:
+        yield "To retry it", f"ringcast runs retry {id}"
 
 
 def _bounded(date: float) -> float:

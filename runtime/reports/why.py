@@ -13,7 +13,7 @@ from .errors import NoAnswerError, RefusedError
 from .names import parse_actor
 from .runs import run_text, step_text
 from .shapes import ActorDetail, Awaited, MemberRow, ProcessRow
-from .wording import counted, duration, messages_wait
+from .wording import counted, duration, messages_wait, shell_word
 
 CHAIN_MAX = 5
 
@@ -140,9 +140,8 @@ def _since(since: float | None) -> str:
     if since is None:
         return ""
     now = time.time()
-    return time.strftime(
-        ", since %H:%M:%S" if now - since < 43_200 else ", since %F %R", time.localtime(min(since, now))
-    )
+    form = "%H:%M:%S" if now - since < 43_200 else "%F %R"
+    return time.strftime(f", since {form} UTC", time.gmtime(min(since, now)))
 
 
 def _lines(path: list[ActorDetail], hosts: Mapping[str, str | None]) -> Iterator[list[str]]:
@@ -152,7 +151,7 @@ def _lines(path: list[ActorDetail], hosts: Mapping[str, str | None]) -> Iterator
     if (saved := found.get("checkpoint")) is not None:
         yield ["checkpoint", f"{counted(saved['bytes'], 'byte')}, saved {duration(saved['age_seconds'])} ago"]
     if found["state"] == "inactive" and found.get("runs") == []:  # They may also have been out of reach.
-        command = "ringcast runs list" if found.get("is_job") else "ringcast state show"
+        command = f"ringcast runs list --class {shell_word(parse_actor(found['actor'])[0])}"
         yield ["runs", f"any open runs are waiting; `{command}` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):
         if device := found.get("waits_for_device"):

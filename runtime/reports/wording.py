@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 from collections.abc import Sequence
 
 from ..logs.printable import on_one_line
@@ -19,6 +21,17 @@ def clipped(text: str) -> str:
 def whole_name(actor: str) -> str:
     """Return an actor's name as one printable line. Unlike a `clipped` one, it can be looked up."""
     return on_one_line(actor[:NAME_MAX])
+
+
+def shell_word(text: str) -> str:
+    """Quote text for a POSIX shell. An actor's name has single quotes, and reads better between double ones."""
+    is_plain = set(text).isdisjoint('"$`\\!')
+    return f'"{text}"' if "'" in text and is_plain else shlex.quote(text)
+
+
+def with_options(command: str, options: Sequence[str]) -> str:
+    """Put options into a command, before its arguments. The dashboard's script does the same."""
+    return re.sub(r"^ringcast (runs )?\S+", lambda name: f"{name[0]} {shlex.join(options)}", command)
 
 
 def counted(number: int, one: str, many: str | None = None) -> str:

@@ -14,7 +14,7 @@ import time
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 import httpx
 import psycopg
@@ -24,7 +24,7 @@ from playwright.sync_api import Page, Route, expect
 from ringcast import Node, RunHandle, StepInterrupted, ag_ui
 from ringcast.testing import cluster, simulated
 from tests.integration.agents.provider import serve
-from tests.integration.web.processes import browser_page
+from tests.integration.web.processes import browser_page, double_click_around
 from tests.servers import free_port, postgresql_server
 
 pytestmark = pytest.mark.slow
@@ -157,7 +157,7 @@ async def test_whenever_a_refund_is_stopped_its_followers_hear_whether_it_was_pa
 
 
 @contextlib.contextmanager
-def processes(**variables: str) -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
+def processes(stderr: IO[bytes] | None = None, /, **variables: str) -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
     """Yield a function that starts Python modules in examples/, as nodes of one cluster."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("RINGCAST_", "CHAT_"))}
     environment |= {"RINGCAST_CLUSTER": f"assistant-{uuid.uuid4().hex}", "RINGCAST_LOG": "warning", **variables}
@@ -166,7 +166,7 @@ def processes(**variables: str) -> Iterator[Callable[..., subprocess.Popen[bytes
 
     def start(*words: str) -> subprocess.Popen[bytes]:
         command = [sys.executable, "-m", *words]
-        started.append(subprocess.Popen(command, cwd=EXAMPLES, env=environment, start_new_session=True))
+        started.append(subprocess.Popen(command, cwd=EXAMPLES, env=environment, stderr=stderr, start_new_session=True))
         return started[-1]
 
     try:
@@ -296,7 +296,7 @@ def test_a_refund_is_approved_in_the_inbox_after_a_kill_and_written_once() -> No
         def ask_for(cents: int) -> None:
             chat.get_by_label("Message").fill(f"refund {cents}")
             chat.get_by_role("button", name="Send").click()
-            expect(inbox.locator("code")).to_have_text(f'refund {{"cents":{cents}}}')
+            expect(inbox.locator("code").last).to_have_text(f'refund {{"cents":{cents}}}')
             expect(answers.last).to_have_attribute("data-problem", "Waiting for an approval.")
 
         ask_for(950)
@@ -307,12 +307,12 @@ def test_a_refund_is_approved_in_the_inbox_after_a_kill_and_written_once() -> No
         expect(answers.last).to_have_text("I have refunded 950 cents, and 950 in all.")
 
         ask_for(12000)
-        expect(inbox.locator("small")).to_contain_text("Chat ann")
+        expect(inbox.locator("small").last).to_contain_text("Chat ann")
         if "ASSISTANT_PICTURE" in os.environ:
             page.screenshot(path=os.environ["ASSISTANT_PICTURE"])
-        inbox.get_by_role("button", name="Deny").click()
+        inbox.get_by_role("button", name="Deny").last.click()
         expect(answers.last).to_have_text("The tool call was denied.")
-        expect(inbox.locator("li")).to_have_count(0)
+        expect(inbox.locator("button:enabled")).to_have_count(0)
         with psycopg.connect(database.address) as connection:
             assert connection.execute("SELECT cents FROM refunds").fetchall() == [(950,)]
 
@@ -367,7 +367,7 @@ def test_a_stopped_answer_says_that_its_refund_was_paid(page: Page) -> None:
 def test_the_page_follows_its_address_to_another_chat(page: Page) -> None:
     send(page, "long " * 100)
     expect(page.locator("li.assistant")).to_contain_text("You said")
-    for name in ("second", "a/b"):
+    for name in ("second", "a/b", "100%"):
         page.evaluate("name => location.hash = name", name)
         expect(page.locator("li")).to_have_count(0)
         send(page, name)
@@ -375,12 +375,12 @@ def test_the_page_follows_its_address_to_another_chat(page: Page) -> None:
     assert (stored_questions(page, "first"), stored_questions(page, "second")) == (["long " * 100], ["second"])
 
 
-def test_a_question_stays_in_its_box_until_it_is_stored_and_is_asked_once(page: Page) -> None:
-    box, status = page.get_by_label("Message"), page.get_by_role("status")
+def test_a_question_stays_in_sight_until_it_is_stored_and_is_asked_once(page: Page) -> None:
+    unsent, again = page.locator("#unsent span"), page.get_by_role("button", name="Try again")
     page.context.set_offline(True)
     send(page, "mail x")
-    expect(status).to_have_text("The service is away. Try again.")
-    expect(box).to_have_value("mail x")
+    expect(page.get_by_role("status")).to_have_text("The service is away. Try again.")
+    expect(unsent).to_have_text("Not sent yet: mail x")
     page.context.set_offline(False)
 
     def lose_the_reply(route: Route) -> None:
@@ -388,17 +388,64 @@ def test_a_question_stays_in_its_box_until_it_is_stored_and_is_asked_once(page: 
         route.abort()
 
     page.route("**/chats/first", lambda route: lose_the_reply(route) if route.request.post_data else route.fallback())
-    box.press("Enter")
+    again.click()
     expect(page.locator("li")).to_have_text(["mail x", "The mail was sent."])
-    expect(box).to_have_value("mail x")
+    expect(unsent).to_have_text("Not sent yet: mail x")
     page.unroute_all(behavior="wait")
-    box.press("Enter")
-    expect(box).to_have_value("")
+    again.click()
+    expect(unsent).to_have_count(0)
     assert stored_questions(page, "first") == ["mail x"]
 
-    send(page, "mail x")  # This one is meant as a second mail.
-    expect(page.locator("li")).to_have_text(["mail x", "The mail was sent."] * 2)
-    assert stored_questions(page, "first") == ["mail x"] * 2
+    # This one is meant as a second mail, and the user goes on typing before its reply.
+    page.evaluate("""() => {
+        const [send, held] = [fetch, new Promise(release => window.release = release)];
+        window.fetch = (...request) => held.then(() => send(...request));
+    }""")
+    page.get_by_label("Message").press_sequentially("mail x\nthanks\n")
+    page.evaluate("release()")
+    expect(page.locator("li")).to_have_text([*["mail x", "The mail was sent."] * 2, "thanks", "You said: thanks"])
+    assert stored_questions(page, "first") == ["mail x", "mail x", "thanks"]
+
+
+def test_a_double_click_in_the_inbox_answers_one_request_and_its_row_names_the_chat(page: Page) -> None:
+    url, chats = page.url, ["café", "bob", "cy"]
+    inbox = page.context.browser.new_page()  # type: ignore[union-attr]
+    inbox.goto(f"{url}inbox")
+    for chat in chats:
+        page.goto(f"{url}#{chat}")
+        expect(page.locator("li")).to_have_count(0)
+        send(page, "refund 5")
+        expect(inbox.locator("small").last).to_contain_text(f"Chat {chat},")
+
+    for answered, name in enumerate(["Approve", "Deny"], 1):
+        button = inbox.locator("button:enabled", has_text=name).first
+        double_click_around(button, lambda: expect(inbox.locator("button:enabled")).to_have_count(6 - 2 * answered))  # noqa: B023
+    page.goto(f"{url}#café")
+    expect(page.locator("li.assistant")).to_have_text("I have refunded 5 cents, and 5 in all.")
+    page.goto(f"{url}#bob")
+    expect(page.locator("li.assistant")).to_have_text("The tool call was denied.")
+    assert [one["chat"] for one in page.request.get(f"{url}inbox/approvals").json()] == ["cy"]
+
+
+def test_the_model_hears_what_the_tool_of_a_failed_answer_has_done(tmp_path: Path) -> None:
+    expect.set_options(timeout=LIMIT * 1000)
+    port = free_port()
+    with (
+        serve() as provider,
+        processes(RINGCAST_STORE=f"sqlite:///{tmp_path}/chats.db", CHAT_URL=provider.url) as start,
+        browser_page() as page,
+    ):
+        start("uvicorn", "assistant.web:app", "--port", str(port), "--log-level", "warning")
+        wait_for_nodes(f"http://127.0.0.1:{port}", 1)
+        page.goto(f"http://127.0.0.1:{port}/")
+        provider.failures += [(400, {}), (200, {}), (400, {})]
+        for text in ("refused", "@send_mail", "did it work?"):
+            send(page, text)
+        answers = page.locator("li.assistant")
+        expect(answers).to_have_text(["", "The mail was sent.", "You said: did it work?"])
+        assert "400" in str(answers.nth(1).get_attribute("data-problem"))
+        heard = [message.get("content") for message in provider.bodies[-1]["messages"]]
+        assert heard == ["@send_mail", None, "The mail was sent.", "did it work?"]
 
 
 def test_the_page_shows_other_windows_questions_scrolls_and_explains_a_refusal(page: Page) -> None:
@@ -419,13 +466,15 @@ def test_an_inbox_that_cannot_load_does_not_say_that_nothing_waits(page: Page) -
     expect(page.locator("#note")).to_have_text("Nothing waits for you.")
 
 
-def test_the_documented_command_ends_while_a_page_waits_for_an_approval(tmp_path: Path) -> None:
+def test_the_documented_command_ends_quietly_while_a_page_waits_for_an_approval(tmp_path: Path) -> None:
     lines = (EXAMPLES / "assistant/__init__.py").read_text().splitlines()
     [command] = [line.split() for line in lines if line.startswith("    uvicorn ")]
     port = free_port()
     url = f"http://127.0.0.1:{port}"
-    with processes(RINGCAST_STORE=f"sqlite:///{tmp_path}/chats.db") as start, browser_page() as page:
-        server = start(*command, f"--port={port}", "--log-level=critical", "--timeout-worker-healthcheck=40")
+    log = tmp_path / "stderr"
+    store = f"sqlite:///{tmp_path}/chats.db"
+    with log.open("wb") as stderr, processes(stderr, RINGCAST_STORE=store) as start, browser_page() as page:
+        server = start(*command, f"--port={port}", "--log-level=error", "--timeout-worker-healthcheck=40")
         wait_for_nodes(url, 3)
         page.goto(url)
         send(page, "refund 5")
@@ -434,3 +483,5 @@ def test_the_documented_command_ends_while_a_page_waits_for_an_approval(tmp_path
         )
         os.killpg(server.pid, signal.SIGINT)
         server.wait(40)
+        expect(page.get_by_placeholder("The service is away…")).to_be_visible(timeout=LIMIT * 1000)
+    assert [line for line in log.read_text().splitlines() if line.startswith(("ERROR", "Traceback"))] == []

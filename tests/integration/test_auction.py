@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import uvicorn
-from playwright.sync_api import expect
+from playwright.sync_api import Route, expect
 
 from ringcast import Node
 from tests.unit.runtime.places import new_cluster
@@ -53,6 +54,27 @@ def test_a_visitor_can_reload_the_result_until_ctrl_c() -> None:
             auction.kill()
 
 
+def test_ctrl_c_ends_a_running_auction_quietly_and_its_page_says_so() -> None:
+    from tests.integration.web.processes import browser_page
+
+    command = [sys.executable, EXAMPLE, "--seconds", "200"]
+    pipe = subprocess.PIPE
+    with (
+        browser_page() as page,
+        subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True, start_new_session=True) as auction,
+    ):
+        assert auction.stdout is not None
+        try:
+            page.goto(auction.stdout.readline().split()[-1])
+            expect(page.locator("#price")).to_contain_text(re.compile("ann|bob|cy"), timeout=60_000)
+            os.killpg(auction.pid, signal.SIGINT)
+            assert auction.communicate(timeout=60) == ("", "")
+            expect(page.locator("#price")).to_have_text("The auction's server is away.", timeout=60_000)
+            expect(page.get_by_role("button")).to_be_disabled()
+        finally:
+            auction.kill()
+
+
 async def test_the_page_bids_and_updates_itself_in_a_browser(tmp_path: Path) -> None:
     from examples.auction import Site
     from tests.integration.web.processes import browser_page
@@ -84,10 +106,19 @@ async def test_the_page_bids_and_updates_itself_in_a_browser(tmp_path: Path) -> 
             page.get_by_label("Your name").fill("<b>bob</b>")
             page.route("**/bids", lambda route: (route.fetch(), route.abort()), times=1)  # only the reply is lost
             page.get_by_role("button").click()
-            page.get_by_text("Your bid was accepted.").wait_for()
+            page.get_by_text("Your bid got no answer, and the highest has your name and price.").wait_for()
+
+            held: list[Route] = []
+            page.route("**/bids", lambda route: held.append(route), times=1)
+            page.get_by_role("button").click()
+            assert asyncio.run_coroutine_threadsafe(site.lot.bid("<b>bob</b>", 210), loop).result()  # a namesake
+            page.get_by_text("Highest bid: <b>bob</b>, 210").wait_for()
+            assert page.get_by_role("status").inner_text() == "Sending your bid…"
+            held[0].continue_()
+            page.get_by_text("Your bid was refused.").wait_for()
             assert [price for price, _ in site.accepted] == [57, 107, 160]
             asyncio.run_coroutine_threadsafe(site.lot.close(), loop).result()
-            page.get_by_text("Sold to <b>bob</b>, 160").wait_for()
+            page.get_by_text("Sold to <b>bob</b>, 210").wait_for()
             assert page.get_by_role("button").is_disabled()
 
     loop, store = asyncio.get_running_loop(), f"sqlite:///{tmp_path}/auction.db"

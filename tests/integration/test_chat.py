@@ -147,10 +147,11 @@ def test_a_wrong_position_or_message_closes_the_socket(url: str) -> None:
 def test_the_page_follows_its_address_to_another_room(page: Page) -> None:
     say(page, "in the lobby")
     expect(page.locator("#lines li")).to_have_text([f"{ANN}: in the lobby"])
-    page.evaluate("location.hash = 'garden'")
+    page.evaluate("location.hash = 'café'")
+    expect(page.locator("h1")).to_have_text("Chat: café")
     expect(page.locator("#lines li")).to_have_count(0)
-    say(page, "in the garden")
-    expect(page.locator("#lines li")).to_have_text([f"{ANN}: in the garden"])
+    say(page, "in the café")
+    expect(page.locator("#lines li")).to_have_text([f"{ANN}: in the café"])
     page.go_back()
     expect(page.locator("#lines li")).to_have_text([f"{ANN}: in the lobby"])
     expect(page.locator("#online li")).to_have_text([ANN])
@@ -162,7 +163,7 @@ def test_the_page_stops_when_its_room_or_its_line_is_refused(page: Page) -> None
         window.opened = 0;
         window.WebSocket = class extends WebSocket { constructor(url) { super(url); window.opened++; } };
     }""")
-    for room in ("café", "a/b"):
+    for room in ("100%", "a/b"):
         page.evaluate("room => location.hash = room", room)
         expect(page.get_by_role("status")).to_contain_text("refused: name a room")
         page.evaluate("location.hash = 'garden'")

@@ -27,7 +27,7 @@ function complaint({ value, dataset }) {
     if ("json" in dataset && value) JSON.parse(value);
     return "";
   } catch {
-    return "Write this as JSON, with text in double quotes.";
+    return dataset.advice ?? "Write this as JSON, with text in double quotes.";
   }
 }
 
@@ -58,16 +58,19 @@ async function send(section) {
   button.disabled = true;
   status.textContent = "Waiting…";
   reply.textContent = "";
+  status.scrollIntoView({ block: "nearest" });
   let heading = "";
   try {
     const response = await fetch(url, { method: "POST", headers, body, signal: call.signal });
     heading = status.textContent = `${response.status} ${response.statusText}`;
     const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
     for (let piece; reader && !(piece = await reader.read()).done; ) {
+      const isFirst = !reply.textContent;
       const text = reply.textContent + piece.value;
       if (text.length > REPLY_SHOWN) status.textContent = `${heading} (only the end is shown)`;
       reply.textContent = text.slice(-REPLY_SHOWN);
       if ("streams" in section.dataset) reply.scrollTop = reply.scrollHeight;
+      if (isFirst) reply.scrollIntoView({ block: "nearest" }); // only once, so that the reader can leave a stream
     }
   } catch {
     const cause = call.signal.aborted ? "Stopped waiting" : "The connection failed";
@@ -77,6 +80,12 @@ async function send(section) {
     stop.hidden = true;
     button.disabled = false;
   }
+}
+
+// The reply to the call before must not pass for the reply to this one.
+function showNotSent(section, field) {
+  section.querySelector(".status").textContent = `Not sent. ${field.validationMessage}`;
+  section.querySelector(".reply").textContent = "";
 }
 
 async function download(event) {
@@ -98,6 +107,7 @@ function activate() {
       event.preventDefault();
       send(section);
     };
+    section.addEventListener("invalid", (event) => showNotSent(section, event.target), { capture: true });
     section.oninput();
   }
   main.querySelector("#openapi")?.addEventListener("click", download);
@@ -126,5 +136,7 @@ async function signIn(event) {
   activate();
 }
 
+// A reply may arrive between the two clicks of a double click, and the second must not make another call.
+main.onclick = (event) => !(event.detail > 1 && event.target.matches("button"));
 document.querySelector("#sign-in")?.addEventListener("submit", signIn);
 activate();

@@ -163,7 +163,17 @@ def _json_attributes(schema: Schema, named: Schema) -> str:
     shape = schema.get("default", example(schema, named))
     # A number needs no hint, and 0 might break its constraints.
     hint = "" if schema.get("type") in ("integer", "number") else f"JSON, such as {as_json(shape)}"
-    return f' data-json placeholder="{escape(hint)}"'
+    return f' data-json placeholder="{escape(hint)}"{_advice_attribute(schema, named)}'
+
+
+def _advice_attribute(schema: Schema, named: Schema) -> str:
+    """Return what a field for a number says about text that is not JSON. Quotes would not help there."""
+    kinds = {member.get("type") for member in alternatives(schema, named)} - {"null"}
+    if kinds == {"integer"}:
+        return ' data-advice="Write a whole number in digits, such as 2."'
+    if kinds in ({"number"}, {"integer", "number"}, {"number", "string"}):  # The last is a `Decimal`.
+        return ' data-advice="Write a number in digits, such as 2.5."'
+    return ""
 
 
 def _label(name: str, kind: str, control: str, text: str = "") -> str:

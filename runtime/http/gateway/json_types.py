@@ -5,6 +5,7 @@ Pydantic builds the core schema of the hint. It is rewritten where pydantic has 
 * Bytes are base64 in the standard alphabet, except in a pydantic model, which keeps its own settings.
 * The classes of `foreign_types` get a JSON form.
 * A `Decimal` gets all digits of a JSON number; see `exact_numbers`.
+* A number does not take ``true`` or ``false``.
 * For a large body, each collection stops at its first wrong item.
 """
 
@@ -20,6 +21,7 @@ from pydantic import ConfigDict, PydanticUserError, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema
 from pydantic_core import (
     CoreConfig,
+    PydanticCustomError,
     PydanticSerializationError,
     PydanticSerializationUnexpectedValue,
     SchemaSerializer,
@@ -64,6 +66,7 @@ class JsonType:
         self._may_have_decimals = False
         self.core: Any = _rewritten(_adapter(hint).core_schema, self._adapt)
         self.validator = _compiled(SchemaValidator, self.core)
+        self._validators = {(False, False): self.validator}
 
     def schema(self, mode: Mode = "validation") -> Schema:
         """Return the JSON schema, or raise `TypeError` if the hint names a class that has no JSON form."""
@@ -71,7 +74,7 @@ class JsonType:
 
     def read(self, text: bytes) -> Any:
         """Return the validated value of JSON text, or raise pydantic's `ValidationError`."""
-        validator = self.validator if len(text) <= SMALL_BODY else self._hasty_validator
+        validator = self._validator_for(is_large=len(text) > SMALL_BODY, has_booleans=_may_have_booleans(text))
         if not self._may_have_decimals:
             return validator.validate_json(text)
         with reading_numbers_of(text):
@@ -98,12 +101,20 @@ class JsonType:
     def _serializer(self) -> SchemaSerializer:
         return _compiled(SchemaSerializer, self.core)
 
-    @cached_property
-    def _hasty_validator(self) -> SchemaValidator:
-        def hasty(schema: Schema, is_in_model: bool) -> Schema:
-            return {**schema, "fail_fast": True} if schema["type"] in _COLLECTIONS else schema
+    def _validator_for(self, *, is_large: bool, has_booleans: bool) -> SchemaValidator:
+        """Return the validator for a kind of text. Refusing booleans costs a call for each number."""
 
-        return _compiled(SchemaValidator, _rewritten(self.core, hasty))
+        def change(schema: Schema, is_in_model: bool) -> Schema:
+            if is_large and schema["type"] in _COLLECTIONS:
+                return {**schema, "fail_fast": True}
+            if has_booleans and schema["type"] in ("int", "float") and not schema.get("strict"):
+                return _with_input_from(_refuse_boolean, schema)
+            return schema
+
+        kind = (is_large, has_booleans)
+        if kind not in self._validators:
+            self._validators[kind] = _compiled(SchemaValidator, _rewritten(self.core, change))
+        return self._validators[kind]
 
     def _adapt(self, schema: Schema, is_in_model: bool) -> Schema:
         kind = schema["type"]
@@ -192,6 +203,16 @@ def _writing(function: Callable[[Any], Any]) -> core_schema.SerSchema:
 def _with_input_from(function: Callable[[Any], Any], schema: Schema) -> Schema:
     inner: Any = {name: part for name, part in schema.items() if name != "ref"}
     return dict(core_schema.no_info_before_validator_function(function, inner, ref=schema.get("ref")))
+
+
+def _may_have_booleans(text: bytes) -> bool:
+    return b"true" in text or b"false" in text
+
+
+def _refuse_boolean(value: Any) -> Any:
+    if isinstance(value, bool):
+        raise PydanticCustomError("number_type", "Input should be a number, and not true or false")
+    return value
 
 
 def _would_round(schema: Schema) -> bool:

@@ -5,12 +5,12 @@ import os
 import subprocess
 import sys
 import uuid
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from playwright.sync_api import Page, sync_playwright
+from playwright.sync_api import Locator, Page, sync_playwright
 
 from tests.servers import program
 
@@ -67,3 +67,14 @@ def browser_pages(count: int) -> Iterator[list[Page]]:
 def browser_page() -> Iterator[Page]:
     with browser_pages(1) as [page]:
         yield page
+
+
+def double_click_around(button: Locator, wait: Callable[[], object]) -> None:
+    """Double-click where a button is, as slowly as a person: `wait` lets the first click take effect."""
+    button.hover()
+    mouse = button.page.mouse
+    for count in (1, 2):
+        mouse.down(click_count=count)
+        mouse.up(click_count=count)
+        if count == 1:
+            wait()

@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 from collections.abc import AsyncIterator, Callable
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from playwright.sync_api import Locator, Page, expect
 
 from ringcast import Actor, Node
 from ringcast.http import gateway
-from tests.integration.web.processes import browser_page
+from tests.integration.web.processes import browser_page, double_click_around
 from tests.servers import program
 from tests.unit.runtime.http.gateway.shop import Cart, OutOfStock
 from tests.unit.runtime.places import new_cluster
@@ -31,6 +32,9 @@ class Mirror(Actor, expose=True):
     async def show(self, text: str, closest: int, elements: list[str], key: bool = False) -> list[Any]:
         """Return the arguments, whose names a form also has as properties."""
         return [self.context.key, text, closest, elements, key]
+
+    async def pay(self, amount: Decimal, times: int) -> str:
+        return f"{times} x {amount}"
 
 
 def user_of(request: Request) -> str | None:
@@ -131,5 +135,35 @@ async def test_the_form_and_its_curl_line_send_the_users_text_unchanged(url: str
         environment = {"PATH": os.path.dirname(program("curl")), "HOME": str(tmp_path)}
         done = subprocess.run(["/bin/sh", "-c", line], capture_output=True, env=environment, timeout=60, check=True)
         assert json.loads(done.stdout) == expected
+
+    await browse(url, steps)
+
+
+async def test_a_form_calls_once_shows_its_reply_and_keeps_numbers_exact(url: str) -> None:
+    def steps(page: Page) -> None:
+        page.set_viewport_size({"width": 1280, "height": 800})
+        sign_in(page, TOKEN)
+        section = call(page, "add", item="tea", n="1")
+        reply, send = section.locator(".reply"), section.get_by_role("button", name="Send")
+        expect(reply).to_have_text("1")
+        double_click_around(send, lambda: (expect(reply).to_have_text("2"), expect(send).to_be_enabled()))
+        expect(call(page, "add", n="10").locator(".reply")).to_have_text("12")
+
+        send.evaluate("button => button.scrollIntoView({ block: 'end' })")
+        send.click()
+        expect(reply).to_have_text("22")
+        expect(reply).to_be_in_viewport(ratio=1)
+
+        for amount in ("12345678901234567.89", "19.90"):
+            section = call(page, "pay", amount=amount, times="2")
+            expect(section.locator(".reply")).to_have_text(f'"2 x {amount}"')
+        status = section.locator(".status")
+        expect(call(page, "pay", times="true").locator(".reply")).to_contain_text("times: Input should be a number")
+        expect(status).to_contain_text("422")
+        call(page, "pay", times="two")
+        expect(status).to_have_text("Not sent. Write a whole number in digits, such as 2.")
+        expect(section.locator(".reply")).to_be_empty()
+        call(page, "pay", amount="much", times="2")
+        expect(status).to_have_text("Not sent. Write a number in digits, such as 2.5.")
 
     await browse(url, steps)

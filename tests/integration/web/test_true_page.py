@@ -83,13 +83,15 @@ async def test_the_list_of_failed_jobs_agrees_with_their_count_and_follows_their
     loop = asyncio.get_running_loop()
 
     def run(command: str) -> None:
-        words = [*shlex.split(command)[1:], f"--node={node.address}", f"--cluster={node.cluster}", "--yes"]
+        words = [*shlex.split(command)[1:], "--yes"]
         assert asyncio.run_coroutine_threadsafe(invoke(*words), loop).result().exit_code == 0
 
     def look(page: Page) -> None:
         statuses = page.locator("#runs .pill")
         expect(page.locator("#failures td[data-label=runs]")).to_have_text("2")
-        expect(page.locator("#classes tr", has_text="page.mail").locator("[data-label=failures]")).to_have_text("3")
+        expect(
+            page.locator("#classes tr", has_text="page.mail").locator("[data-label='failures so far']")
+        ).to_have_text("3")
         page.locator("#failures").get_by_role("link", name="List").click()
         expect(statuses).to_have_text(["failed"] * 2)
         provider["is_up"] = True
@@ -99,7 +101,7 @@ async def test_the_list_of_failed_jobs_agrees_with_their_count_and_follows_their
         page.get_by_role("button", name="only dead-lettered").click()
         expect(page.locator("#runs tbody tr")).to_contain_text(["Its caller has received the error"])
         page.click("#runs td a")
-        run(page.inner_text("#run .command"))
+        run(page.inner_text("#run .command:has-text('retry')"))
         expect(page.locator("#run .title .pill")).to_have_text("done")
         expect(page.locator("#workflows")).not_to_contain_text("is down")
 
@@ -186,7 +188,7 @@ async def test_an_actor_links_to_its_waiting_run_and_options_stay_whole_on_a_pho
         for width in range(320, 420, 7):
             page.set_viewport_size({"width": width, "height": 800})
             heights = page.locator("#failures .command span").evaluate_all("all => all.map(one => one.offsetHeight)")
-            assert (len(heights), max(heights) < 25) == (4, True)
+            assert (len(heights), max(heights) < 25) == (6, True)
         page.click("#failures .command")
         assert page.evaluate("String(getSelection())") == page.text_content("#failures .command")
 

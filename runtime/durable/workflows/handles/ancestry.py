@@ -10,7 +10,10 @@ from ..history.format import PARENT_RECORD, decode_record, header_key_of, lastin
 from ..lifecycle.parent_wakeups import parent_in
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from ...access.node_store import NodeStore
+    from ..history.records import StepRecord
 
 
 async def ancestors_of_live(store: NodeStore, row: str, header_key: str) -> list[str]:
@@ -33,7 +36,14 @@ async def ancestors_of_live(store: NodeStore, row: str, header_key: str) -> list
 async def ancestors_of_archived(store: NodeStore, row: str, id: str) -> list[str]:
     """Return the unique id of an archived run's parent, if it had one."""
     with contextlib.suppress(ValueError):
-        parent = parent_in({record.name: record for record in await stored_records(store, row, id)})
+        return parent_ids({record.name: record for record in await stored_records(store, row, id)})
+    return []
+
+
+def parent_ids(records: Mapping[str, StepRecord]) -> list[str]:
+    """Return the unique id of the parent that a run's history names, if any."""
+    with contextlib.suppress(ValueError):
+        parent = parent_in(records)
         if parent is not None:
             return [run_id_of(header_key_of(parent.item))]
     return []

@@ -53,6 +53,11 @@ def cause_of(actor_class: HostedClass, method: str, error: str) -> FailureCause:
     return FailureCause(actor_class.name, method, exception, _queue_and_limit(actor_class, method))
 
 
+def can_be_selected(actor_class: HostedClass, key: Any) -> bool:
+    """Return whether ``ringcast runs`` can find the runs of an actor."""
+    return not is_spawned(key) and not actor_class.actor.by_value
+
+
 def _failure_of(actor_class: HostedClass, run: WorkflowRun, error: str) -> RunFailure:
     records = list(run.records.values())
     with contextlib.suppress(ValueError):  # Damage to a record that is only displayed must not fail the actor.
@@ -96,8 +101,7 @@ class FailedRuns:
     def update(self, run: WorkflowRun, actor_name: str, *, is_stored: bool) -> None:
         """List a run if it is stored and is failed or blocked, and otherwise take it off the list."""
         actor_class, key = self._actor
-        can_be_selected = not is_spawned(key) and not actor_class.actor.by_value
-        if is_stored and run.header.error is not None and can_be_selected:
+        if is_stored and run.header.error is not None and can_be_selected(actor_class, key):
             self.failures[run.id] = _failure_of(actor_class, run, run.header.error)
         else:
             self.failures.pop(run.id, None)

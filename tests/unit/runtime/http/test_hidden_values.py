@@ -117,7 +117,7 @@ async def markers_on_all_routes(node: Node) -> set[str]:
     paths += [f"/api/runs?{urlencode({'id': run['id']})}" for run in runs]
     paths += [f"/api/runs?{urlencode(run | {'values': 'true'})}" for run in runs]
 
-    routes = dashboard_routes(None, DashboardAccess(None, is_public=False))  # type: ignore[arg-type]
+    routes = dashboard_routes(None, DashboardAccess(None, is_public=False), list)  # type: ignore[arg-type]
     assert {route.path for route in routes} - {path.partition("?")[0] for path in paths} == {"/session"}
     replies = [await get(node.http_address, path) for path in paths]
     assert {reply.status for reply in replies} == {200}
