@@ -151,7 +151,8 @@ def _lines(path: list[ActorDetail], hosts: Mapping[str, str | None]) -> Iterator
     if (saved := found.get("checkpoint")) is not None:
         yield ["checkpoint", f"{counted(saved['bytes'], 'byte')}, saved {duration(saved['age_seconds'])} ago"]
     if found["state"] == "inactive" and found.get("runs") == []:  # They may also have been out of reach.
-        command = f"ringcast runs list --class {shell_word(parse_actor(found['actor'])[0])}"
+        class_name, _, _ = found["actor"].partition("[")
+        command = f"ringcast runs list --class {shell_word(class_name)}"
         yield ["runs", f"any open runs are waiting; `{command}` lists them"]
     if found["state"] in (*_ABSENT, "nowhere"):
         if device := found.get("waits_for_device"):

@@ -443,7 +443,7 @@ def test_the_model_hears_what_the_tool_of_a_failed_answer_has_done(tmp_path: Pat
             send(page, text)
         answers = page.locator("li.assistant")
         expect(answers).to_have_text(["", "The mail was sent.", "You said: did it work?"])
-        assert "400" in str(answers.nth(1).get_attribute("data-problem"))
+        expect(answers.nth(1)).to_have_attribute("data-problem", "The run has failed.")
         heard = [message.get("content") for message in provider.bodies[-1]["messages"]]
         assert heard == ["@send_mail", None, "The mail was sent.", "did it work?"]
 

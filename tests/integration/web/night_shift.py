@@ -22,7 +22,7 @@ async def export() -> None:
 
 @job(name="night.render", placement=Device("gpu"))
 def render() -> None:
-    time.sleep(600)
+    time.sleep(120)
 
 
 def charge() -> None:

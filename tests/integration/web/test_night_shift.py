@@ -1,7 +1,6 @@
 """An operator finishes a job with the dashboard alone: it tells the truth, and its commands run as pasted."""
 
 import asyncio
-import contextlib
 import os
 import re
 import subprocess
@@ -14,7 +13,7 @@ from typing import Any
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
-from ringcast import Node, NodeConfig, Seeds, Unreachable, start, tell, using
+from ringcast import Node, NodeConfig, Unreachable, start, tell, using
 from ringcast.runtime.reports import device_attention, device_report
 from tests.integration.web import night_shift
 from tests.integration.web.night_shift import Booking, Counter, render, report
@@ -165,7 +164,8 @@ async def test_the_page_follows_the_only_node_with_a_device(
             monkeypatch.setattr(module, "REFUSAL_SHOWN", 0.1)
         expect(finding).to_have_count(0)
 
-        wait(others.enter_async_context(with_device))
+        joining = (f"--cluster={node.cluster}", f"--seed={node.address}")
+        with_device = commands.start("up", "night_shift", *joining, "--device=gpu:0", "--config=job_workers=1")
         wait(node.wait_for_members(2))
         jobs = [wait(node.enqueue(render)) for _ in range(3)]
         queue = page.locator("#run_queues tr", has_text="night.render")
@@ -174,22 +174,13 @@ async def test_the_page_follows_the_only_node_with_a_device(
         assert len(shares) == 2
         assert sum(int(share.removesuffix("%")) for share in shares) in (100, 101)
 
-        wait(others.aclose())
+        with_device["process"].kill()
         expect(queue.locator("[data-label=running]")).to_have_text("0")
         expect(queue.locator("[data-label=queued]")).to_have_text("3 for a device")
         expect(finding).to_have_count(1)
         expect(open_card(page, jobs[0].id)).to_contain_text('It waits for Device("gpu")')
 
-    with_device = Node(
-        cluster=node.cluster,
-        discovery=[Seeds([node.address])],
-        bootstrap="join",
-        hosts=[night_shift.__name__],
-        store=f"sqlite:///{tmp_path}/shop.db",
-        devices={"gpu:0": 24},
-        config=NodeConfig(task_slots=0, job_workers=1, drain_timeout=0.5),
-    )
     with pytest.raises(Unreachable):
         await node.enqueue(render)
-    async with contextlib.AsyncExitStack() as others:
+    with Commands(tmp_path) as commands:
         await browse(f"http://{node.http_address}/", look)
