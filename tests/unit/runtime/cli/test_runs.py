@@ -67,7 +67,7 @@ async def test_each_step_shows_with_its_tries_and_what_it_waits_for(node: Node) 
     async def page() -> list[list[str]]:
         return list((await get(node.http_address, f"/api/actor?name={quote('Parcel a')}")).json()["lines"])
 
-    assert any(label == "runs" and "`ringcast state show` lists" in text for label, text in await page())
+    assert any(label == "runs" and "`ringcast runs list --class " in text for label, text in await page())
     await tell(node.ref(Parcel, "a").ship)
     await eventually(lambda: "hang" in reached, 30)
     shown, lines = await said(node, "state", "show", "Parcel", "a"), await page()
