@@ -37,7 +37,7 @@ def read_dashboard(address: str, folder: Path) -> str:
         check_many_queues(page)
         # A backtick in somebody's text must stay in the command, or the quotes around it would come apart.
         odd = page.evaluate("""withCommands("Run `ringcast x '`a`' b`.").map(part => part.textContent ?? part)""")
-        assert odd == ["Run ", "ringcast x '`a`' b", "."]
+        assert odd == ["Run ", f"ringcast x {page.evaluate('overview.command_options')} '`a`' b", "."]
         command = page.locator("#todo li", has_text="retrying").locator("code").inner_text()
         check_error_with_a_command(page)
         assert problems == []
@@ -122,7 +122,7 @@ async def test_the_first_screen_names_the_error_before_any_job_has_failed(tmp_pa
             assert f"shop.mail.run {MAILS} builtins:ConnectionError: {ERROR}" in " ".join(status.stdout.split())
             assert "every 15 min" in status.stdout
             [group] = json.loads((await invoke("status", "--json", *options)).stdout)["retrying"]
-            assert group["command"] == command
+            assert group["command"] == command.replace(f" --cluster {first['cluster']} --node {first['address']}", "")
             assert f"{MAILS} retrying jobs" in (await invoke("top", *options)).stdout
             assert await metric("run_queue_retrying", queue="shop.mail.run") == MAILS
             assert await metric("run_queue_ended_total", queue="shop.thumbnail.run", status="done") == THUMBNAILS
