@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from ..run_queue.node_queues import NodeRunQueues
     from .crash_suspects import CrashSuspects
     from .parent_wakeups import ParentWakeups
+    from .retrying_steps import RetryingSteps
 
 
 class NodeServices(FailedRunsOfNode, Protocol):
@@ -27,6 +28,7 @@ class NodeServices(FailedRunsOfNode, Protocol):
         ended_jobs: Counts the runs of those queues that end here.
         crash_suspects: Resumes the runs that have shared several crashes one at a time.
         unsaved_steps: The results that steps could not save.
+        retrying: The steps that have failed, and have tries left.
         warned: The class and the topic of each warning that is logged only once, and has been.
         replays: Whether a test has asked for each run to be evicted and replayed after each step.
     """
@@ -38,5 +40,6 @@ class NodeServices(FailedRunsOfNode, Protocol):
     ended_jobs: EndedJobs
     crash_suspects: CrashSuspects
     unsaved_steps: UnsavedSteps
+    retrying: RetryingSteps
     warned: set[tuple[str, str]]
     replays: bool
