@@ -1,7 +1,8 @@
 """Lets a node look into a running worker: at its stack, and with a sampler. They share a part of a file for that.
 
 The worker's listening thread answers a request by describing the main thread's stack. That needs the GIL. If C code
-holds it, the node sends that thread a signal instead, on which `faulthandler` describes all threads.
+holds it, the node sends that thread a signal instead, on which `faulthandler` describes all threads. That text
+has any length, so it goes behind the end of the file, where it cannot mix with the traceback of a crash.
 
 The signal is not the first choice. It could crash a process whose frames change meanwhile, and in the main thread it
 would cut short a driver's ``usleep``.
@@ -22,15 +23,19 @@ from ..interpreter.frames import frames_of_thread
 
 STACK_BYTES = 1 << 14
 
-_IDS = struct.Struct("qq")
-"""The id of the worker's listening thread, and the pid of the sampler that may read its memory, or 0."""
+_SAMPLER = struct.Struct("q")
+"""The pid of the sampler that may read the worker's memory, or 0."""
 
-AREA_BYTES = _IDS.size + STACK_BYTES
+_IDS = struct.Struct("qQq")
+"""The kernel's id of the listening thread, Python's id of the main thread, and the descriptor for the signal's text."""
+
+_HEAD_BYTES = _SAMPLER.size + _IDS.size
+
+AREA_BYTES = _HEAD_BYTES + STACK_BYTES
 
 _PR_SET_PTRACER = 0x59616D61
 
 _FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)
-_THREAD = re.compile(r"^(?:Current t|T)hread 0x.*$", re.MULTILINE)
 
 
 class Frame(NamedTuple):
@@ -51,33 +56,35 @@ def allow_sampler(pid: int) -> None:
 
 
 class InspectedWorker:
-    """The worker's side. The area begins at `start` of the file `shared`, and `faulthandler` writes behind it."""
+    """The worker's side. The area begins at `start` of the file `shared`, and a crash is described behind it."""
 
     def __init__(self, shared: int, start: int) -> None:
-        self._shared = shared
         self._start = start
         self._memory = mmap.mmap(shared, start + AREA_BYTES)
+        self._appending: int | None = None
         os.lseek(shared, start + AREA_BYTES, os.SEEK_SET)
         faulthandler.enable(shared, all_threads=False)
         if sys.platform == "linux":
-            faulthandler.register(signal.SIGRTMAX - 1, shared, all_threads=True)
+            with contextlib.suppress(OSError):
+                self._appending = os.open(f"/proc/self/fd/{shared}", os.O_WRONLY | os.O_APPEND)
+                faulthandler.register(signal.SIGRTMAX - 1, self._appending, all_threads=True)
 
     def listen_on_this_thread(self) -> None:
         """Take the node's signal on the calling thread."""
-        if sys.platform == "linux":
+        if sys.platform == "linux" and self._appending is not None:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGRTMAX - 1])
-            struct.pack_into("q", self._memory, self._start, threading.get_native_id())
+            ids = threading.get_native_id(), threading.main_thread().ident, self._appending
+            _IDS.pack_into(self._memory, self._start + _SAMPLER.size, *ids)
 
     def answer(self) -> None:
         """Admit the sampler, if there is one, and describe the main thread's stack as `faulthandler` would."""
-        _, sampler = _IDS.unpack_from(self._memory, self._start)
+        [sampler] = _SAMPLER.unpack_from(self._memory, self._start)
         if sampler:
             allow_sampler(sampler)
-        os.lseek(self._shared, self._start + AREA_BYTES, os.SEEK_SET)  # The node has read what a signal has written.
         frames = frames_of_thread(threading.main_thread().ident or 0)
         lines = (f'  File "{one.f_code.co_filename}", line {one.f_lineno} in {one.f_code.co_name}\n' for one in frames)
         text = "".join(("\n", *lines)).encode(errors="backslashreplace")[:STACK_BYTES]
-        begin = self._start + _IDS.size
+        begin = self._start + _HEAD_BYTES
         self._memory[begin : begin + len(text)] = text
 
 
@@ -90,22 +97,48 @@ class InspectionArea:
 
     def admit_sampler(self, pid: int) -> None:
         """Have the next answer admit a process. 0 withdraws that wish."""
-        struct.pack_into("q", self._memory, self._start + _IDS.size // 2, pid)
+        _SAMPLER.pack_into(self._memory, self._start, pid)
 
     def take_answer(self) -> list[Frame] | None:
         """Return the frames of the worker's latest answer, innermost first, or None if there is no new one."""
-        text = self._take(self._start + _IDS.size, self._start + AREA_BYTES)
+        text = self._take(self._start + _HEAD_BYTES, self._start + AREA_BYTES)
         return _frames_in(text) if text else None
 
-    def send_signal(self, pid: int) -> None:
-        """Have `faulthandler` describe the worker's threads. Only Linux can signal a single one."""
-        thread, _ = _IDS.unpack_from(self._memory, self._start)
-        if sys.platform == "linux" and os.path.exists(f"/proc/{pid}/task/{thread}"):
-            with contextlib.suppress(OSError):
-                os.kill(thread, signal.SIGRTMAX - 1)
+    def send_signal(self, pid: int) -> bool:
+        """Have `faulthandler` describe the worker's threads, and return whether the signal was sent.
 
-    def take_dump(self) -> str:
-        """Return what `faulthandler` has written, after a signal or in a crash."""
+        Only Linux can signal a single thread. If that is suspended or waits for a processor, the GIL may well be free.
+        """
+        thread, _, descriptor = _IDS.unpack_from(self._memory, self._start + _SAMPLER.size)
+        if sys.platform == "linux":
+            with contextlib.suppress(OSError), open(f"/proc/{pid}/task/{thread}/stat", "rb") as status:
+                is_asleep = status.read().rpartition(b") ")[2].startswith(b"S")
+                if is_asleep and self._read_file(pid, descriptor, clears=True) is not None:
+                    os.kill(thread, signal.SIGRTMAX - 1)
+                    return True
+        return False
+
+    def signalled_frames(self, pid: int) -> list[Frame]:
+        """Return the main thread's frames that the latest signal has written so far, innermost first."""
+        _, main, descriptor = _IDS.unpack_from(self._memory, self._start + _SAMPLER.size)
+        text = self._read_file(pid, descriptor) or ""
+        found = re.search(rf"^Thread 0x0*{main:x} .*\n((?:  .*\n)*)", text, re.MULTILINE)
+        return _frames_in(found[1]) if found else []
+
+    def _read_file(self, pid: int, descriptor: int, *, clears: bool = False) -> str | None:
+        """Return what the file has behind the shared memory, or None if the worker no longer has the file there."""
+        head = self._start + _HEAD_BYTES
+        with contextlib.suppress(OSError), open(f"/proc/{pid}/fd/{descriptor}", "r+b", buffering=0) as file:
+            file.seek(self._start)
+            if file.read(_HEAD_BYTES) == self._memory[self._start : head]:
+                if clears:
+                    file.truncate(len(self._memory))
+                file.seek(len(self._memory))
+                return file.read().decode(errors="replace")
+        return None
+
+    def take_crash(self) -> str:
+        """Return what `faulthandler` has written in a crash."""
         return self._take(self._start + AREA_BYTES, len(self._memory))
 
     def _take(self, begin: int, end: int) -> str:
@@ -113,11 +146,6 @@ class InspectionArea:
         if text:
             self._memory[begin:end] = bytes(end - begin)
         return text.decode(errors="replace")
-
-
-def main_frames_in(dump: str) -> list[Frame]:
-    """Return the frames of the main thread, which `faulthandler` describes last, innermost first."""
-    return _frames_in(_THREAD.split(dump)[-1])
 
 
 def _frames_in(text: str) -> list[Frame]:

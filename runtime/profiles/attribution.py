@@ -1,6 +1,7 @@
 """Decides for a sampled stack which handler, job or task is working, and on which line. No I/O."""
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, TypedDict
 
@@ -19,6 +20,9 @@ _KINDS_BY_CALLER = {
 """The files of ringcast that call the application's code. The innermost one on a stack decides."""
 
 _LOOPS = (os.path.join("asyncio", "runners.py"), os.path.join("asyncio", "events.py"))
+
+_WRAPPER = re.compile(r"<locals>\._*(?:\w*wrap\w*|inner|decorat\w*)$")
+"""The usual names of the function that a decorator returns. A sample has only the name of its code."""
 
 
 class SampledWork(NamedTuple):
@@ -39,9 +43,12 @@ class SampledStack(TypedDict):
     seconds: float
 
 
-def function_key(file: str, qualified_name: str) -> str:
-    """Return what stands for a function in all processes. A worker may have its module in another folder."""
-    return f"{os.path.basename(file)}:{qualified_name}"
+def function_key(file: str, qualified_name: str, depth: int) -> str:
+    """Return what stands for a function in all processes, with the last `depth` parts of its file's path.
+
+    Those are the module and its packages, which a worker may have in another folder.
+    """
+    return f"{'/'.join(file.split(os.sep)[-depth:])}:{qualified_name}"
 
 
 def work_of(stack: Sequence[Frame], declared: Mapping[str, Sequence[str]]) -> tuple[SampledWork, Sequence[Frame]]:
@@ -50,16 +57,18 @@ def work_of(stack: Sequence[Frame], declared: Mapping[str, Sequence[str]]) -> tu
     `declared` has the kind and the name of each handler and job, by its `function_key`.
     """
     for position, frame in reversed(list(enumerate(stack))):  # A handler may run on the stack of its caller.
-        if found := declared.get(function_key(frame.file, frame.function)):
+        depths = range(frame.file.count(os.sep) + 1, 0, -1)
+        keys = (function_key(frame.file, frame.function, depth) for depth in depths)
+        if found := next(filter(None, map(declared.get, keys)), None):
             kind, name = found
             return SampledWork(kind, name, _line_in(stack[position:])), stack[position:]
 
     begin = _start_of_work(stack)
     for wanted in (CodeOrigin.APPLICATION, CodeOrigin.LIBRARY):
-        for position, frame in enumerate(stack[begin:], begin):
-            if origin_of(frame.file) is wanted:
-                kind = _kind_after(stack[:position])
-                return SampledWork(kind, frame.function, _line_in(stack[position:])), stack[position:]
+        if own := [position for position in range(begin, len(stack)) if origin_of(stack[position].file) is wanted]:
+            first = next((position for position in own if not _WRAPPER.search(stack[position].function)), own[0])
+            frames = stack[first:]
+            return SampledWork(_kind_after(stack[: own[0]]), frames[0].function, _line_in(frames)), frames
     return SampledWork(OTHER, "ringcast and Python", ""), stack[begin:]
 
 

@@ -7,6 +7,9 @@ import json
 import os
 import subprocess
 import sys
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
@@ -56,35 +59,36 @@ class NodeProfiler:
 
     async def _sample(self, seconds: float) -> Any:
         # A thread waits for the process, because not every event loop can, and the application may reap children.
+        # It is not one of the loop's own, which a busy application may keep occupied.
+        thread = ThreadPoolExecutor(1, "ringcast-profile")
+        in_thread: Any = partial(asyncio.get_running_loop().run_in_executor, thread)
         command = [sys.executable, *calling(sample_until_end_of_input)]
         pipe = subprocess.PIPE
-        sampler = await asyncio.to_thread(subprocess.Popen, command, stdin=pipe, stdout=pipe, start_new_session=True)
-        assert sampler.stdin is not None
-        assert sampler.stdout is not None
+        sampler = await in_thread(partial(subprocess.Popen, command, stdin=pipe, stdout=pipe, start_new_session=True))
         admitted: set[ProcessWorker] = set()
         try:
             allow_sampler(sampler.pid)
-            await asyncio.to_thread(_send, sampler, self._declared())
-            await asyncio.to_thread(sampler.stdout.readline)
+            await in_thread(_send, sampler, self._declared())
+            await in_thread(sampler.stdout.readline)
             deadline = monotonic() + seconds
             while (left := deadline - monotonic()) > 0:
                 workers = self._workers.processes()
                 for worker in workers - admitted:
                     worker.admit_sampler(sampler.pid)
                 admitted |= workers
-                await asyncio.to_thread(_send, sampler, [os.getpid(), *(worker.pid for worker in workers)])
+                await in_thread(_send, sampler, [os.getpid(), *(worker.pid for worker in workers)])
                 await asyncio.sleep(min(left, NEW_WORKERS_SECONDS))
-            output, _ = await asyncio.to_thread(sampler.communicate)
+            output, _ = await in_thread(sampler.communicate, b"\n")
             return json.loads(output)
         except (OSError, ValueError) as error:
             raise RingcastError("the sampler has failed; see the node's stderr for the cause") from error
         finally:
             for worker in admitted:
                 worker.admit_sampler(0)
-            if sampler.returncode is None:
-                sampler.kill()
-                with contextlib.suppress(OSError):
-                    sampler.communicate()
+            sampler.kill()
+            thread.shutdown()
+            with contextlib.suppress(OSError, ValueError):
+                sampler.communicate()
 
     def _declared(self) -> dict[str, tuple[str, str]]:
         """Return the kind and the name of each handler and job, by its `function_key`."""
@@ -98,11 +102,14 @@ class NodeProfiler:
                 handlers = [message.function for message in actor_class.actor.messages.values()]
                 functions += ((function, "handler", "") for function in handlers)
 
-        declared: dict[str, tuple[str, str]] = {}
-        for function, kind, name in functions:
-            if code := getattr(inspect.unwrap(function), "__code__", None):
-                declared[function_key(code.co_filename, code.co_qualname)] = kind, name or code.co_qualname
-        return declared
+        by_key = defaultdict[str, set[tuple[str, str]]](set)
+        for decorated, kind, name in functions:
+            function = inspect.unwrap(decorated)
+            if code := getattr(function, "__code__", None):
+                depth = str(function.__module__).count(".") + 1 + code.co_filename.endswith("__init__.py")
+                by_key[function_key(code.co_filename, code.co_qualname, depth)].add((kind, name or code.co_qualname))
+        # Code that several share, such as a decorator's without `functools.wraps`, stands for none of them.
+        return {key: found.pop() for key, found in by_key.items() if len(found) == 1}
 
 
 def _send(sampler: subprocess.Popen[bytes], value: object) -> None:

@@ -1,7 +1,8 @@
 """The process that samples a node and its workers. It needs Python 3.15, and Linux's clocks of other processes.
 
-The first line of its input has the declared functions, and each further one the pids that it is to sample. At the end
-of its input it prints one JSON object, with ``stacks`` and ``refusals``.
+The first line of its input has the declared functions, and each further one the pids that it is to sample. An empty
+line also ends the input, because a fork of the node may keep the pipe open. It then prints one JSON object, with
+``stacks`` and ``refusals``.
 
 A sample shows a thread that could run, even if the machine is too busy to let it. So the processor time of each process
 is measured, and divided among its samples.
@@ -17,6 +18,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 from ringcast.system.code_origins import origin_of
@@ -64,13 +66,20 @@ class SampledProcess:
                 return
             interpreters = self._attached().dump_stack()
         except (PermissionError, SystemExit) as error:  # A worker may admit the sampler a little later.
-            self.refusal = str(error)
+            self.refusal = None if self._has_ended() else str(error)
             return
         except OSError, RuntimeError, UnicodeDecodeError, MemoryError:  # It has ended, or its frames have just changed.
             return
         for thread in (thread for interpreter in interpreters for thread in interpreter.threads):
             if stack := tuple(map(_frame_of, reversed(thread.frame_info))):
                 self.samples[stack] += 1
+
+    def _has_ended(self) -> bool:
+        """Return whether its memory is gone, which happens before its parent hears of the end."""
+        try:
+            return not Path(f"/proc/{self._pid}/cmdline").read_bytes()
+        except OSError:
+            return True
 
     def _attached(self) -> Any:
         if self._profiler is None:
@@ -91,7 +100,7 @@ def sample_until_end_of_input() -> None:
     lines = queue.SimpleQueue[str | None]()
 
     def read_lines() -> None:
-        for line in sys.stdin:
+        while line := sys.stdin.readline().strip():
             lines.put(line)
         lines.put(None)
 

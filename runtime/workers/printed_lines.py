@@ -16,8 +16,16 @@ UNFINISHED_SECONDS = 1.0
 
 ECHOES_MAX = 10_000
 
-_OVERDRAWN = re.compile(r"^[^\n]*\r(?=[^\r\n])", re.MULTILINE)
-"""The part of a line that a terminal would not show any more, such as the earlier frames of a progress bar."""
+NESTED_BARS_MAX = 4
+
+_UP = "\x1b[A"
+"""Moves the cursor up. A bar below another ends each frame with it, and begins the next with a new line."""
+
+_DRAWN_AGAIN = re.compile(r"^([^\r\n]*+)[^\n]*\r([^\r\n]+)", re.MULTILINE)
+"""What a line has before its first carriage return, and its last frame."""
+
+_NO_LETTERS = re.compile(r"[\W\d]+")
+_FIRST_RETURN = re.compile(r"^\r(?=[^\r\n])", re.MULTILINE)
 
 
 class PrintedLines:
@@ -33,8 +41,7 @@ class PrintedLines:
         """Whether a part of the present line is kept already."""
         self._frame: int | None = None
         """If that part is a single entry of the log, its number. A carriage return replaces it."""
-        self._has_returned = False
-        """Whether that part ends with a carriage return."""
+        self._frame_text = ""
         self._timer: asyncio.TimerHandle | None = None
         self._echoes = Counter[str]()
 
@@ -52,12 +59,13 @@ class PrintedLines:
         text = self._unfinished + self._decoder.decode(data)
         if not text:
             return
-        if self._is_broken:
-            if not (self._has_returned or text.startswith("\r")) or text.startswith(("\n", "\r\n")):
-                self._frame = None
+        if self._is_broken and self._frame is not None and _draws_again(self._frame_text, text):
+            text = self._frame_text + text
+        elif self._is_broken:
+            self._frame = None
             text = text.removeprefix("\r\n") if text.startswith("\r\n") else text.removeprefix("\n")
         if "\r" in text:
-            text = _OVERDRAWN.sub("", text)
+            text = _without_earlier_frames(text)
         whole, end, self._unfinished = text.rpartition("\n")
         self._is_broken = False
         if end:
@@ -65,7 +73,7 @@ class PrintedLines:
             if self._frame is not None:  # A new entry follows, because those who follow the log have passed this one.
                 keeper.log.redraw(self._frame, None)
             self._frame = None
-            self._keep(whole)
+            self._keep(_FIRST_RETURN.sub("", whole) if "\r" in whole else whole)
         if len(self._unfinished) >= TEXT_MAX:
             self._break_line()
         elif self._unfinished and self._timer is None:
@@ -82,12 +90,12 @@ class PrintedLines:
         if self._unfinished:
             self._cancel_timer()
             assert self._keeper is not None
-            text = self._unfinished
+            text = _FIRST_RETURN.sub("", self._unfinished)
             is_whole = len(text) < TEXT_MAX
             if not (is_whole and self._frame is not None and self._keeper.log.redraw(self._frame, text)):
                 number = self._keep(text)
                 self._frame = number if is_whole else None
-            self._has_returned = text.endswith("\r")
+            self._frame_text = self._unfinished
             self._unfinished = ""
             self._is_broken = True
 
@@ -116,3 +124,25 @@ class PrintedLines:
         if count > 1:
             self._echoes[line] = count - 1
         return count > 0
+
+
+def _draws_again(kept: str, text: str) -> bool:
+    """Return whether a text goes back to the start of a line, of which a part is `kept`."""
+    if kept.endswith(_UP) and kept.startswith("\r"):
+        return text.startswith(("\n", "\r"))
+    return (kept.endswith("\r") or text.startswith(("\r", _UP))) and not text.startswith(("\n", "\r\n"))
+
+
+def _without_earlier_frames(text: str) -> str:
+    """Leave only the last frame of each progress bar, behind its carriage return."""
+    for _ in range(NESTED_BARS_MAX):
+        text = text.replace(f"{_UP}\n", "")
+    return _DRAWN_AGAIN.sub(_last_frame, text)
+
+
+def _last_frame(line: re.Match[str]) -> str:
+    """Keep the start of the line too, unless it has the words of the next frame. A value may have a carriage return."""
+    start, last = line.groups()
+    second = line[0][len(start) :].lstrip("\r").partition("\r")[0]
+    is_frame = _NO_LETTERS.sub("", start) == _NO_LETTERS.sub("", second)
+    return f"\r{last}" if is_frame else f"{start}\r{last}"

@@ -352,5 +352,5 @@ class ProcessWorker:
 
     def _crash_traceback(self) -> str:
         """Return the task's frames from what `faulthandler` has written to the shared memory."""
-        text = self._stack.area.take_dump()
+        text = self._stack.area.take_crash()
         return _BELOW_THE_TASK.split(text)[0].replace("\n\n", "\n")

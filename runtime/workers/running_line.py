@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ringcast._timing.clock import monotonic
 from ringcast.system.code_origins import CodeOrigin, origin_of
-from ringcast.system.inspection import Frame, InspectionArea, main_frames_in
+from ringcast.system.inspection import Frame, InspectionArea
 from ringcast.system.processes import Child
 
 from .worker_main import POSITIONS_BYTES
@@ -14,7 +14,7 @@ from .worker_main import POSITIONS_BYTES
 ANSWER_SECONDS = 0.25
 """After this long without an answer, C code is taken to hold the GIL. A node has 0.8 s to describe an actor."""
 
-DUMP_SECONDS = 0.05
+DUMP_SECONDS = 0.25
 POLL_SECONDS = 0.005
 
 
@@ -25,8 +25,6 @@ class StackReader:
         self.area = InspectionArea(child.memory, POSITIONS_BYTES)
         self._child = child
         self._lock = asyncio.Lock()
-        self._held_at: list[Frame] = []
-        """The frames that a signal has shown, until the worker answers again. The file has no room for many."""
 
     async def running_line(self, pid: int) -> str | None:
         """Return the application's innermost line, such as ``shop.py:10``, or None if it runs none or is silent."""
@@ -37,20 +35,22 @@ class StackReader:
                 return None
 
     async def _frames(self, pid: int) -> list[Frame]:
-        if self.area.take_answer() is not None:  # It is late, and shows that the GIL has been free since the signal.
-            self._held_at = []
+        self.area.take_answer()  # It would be a late one.
         self._child.inspect()
-        deadline = monotonic() + ANSWER_SECONDS
-        while monotonic() < deadline:
+        signal_at = monotonic() + ANSWER_SECONDS
+        is_signalled = False
+        written: list[Frame] = []
+        while monotonic() < signal_at + DUMP_SECONDS:
             await asyncio.sleep(POLL_SECONDS)
             if (frames := self.area.take_answer()) is not None:
-                self._held_at = []
                 return frames
-        if not self._held_at:
-            self.area.send_signal(pid)
-            await asyncio.sleep(DUMP_SECONDS)
-            self._held_at = main_frames_in(self.area.take_dump())
-        return self._held_at
+            if is_signalled:
+                before, written = written, self.area.signalled_frames(pid)
+                if written and written == before:
+                    break
+            elif monotonic() >= signal_at:
+                is_signalled = self.area.send_signal(pid)
+        return written
 
 
 def line_among(frames: Sequence[Frame]) -> str | None:

@@ -2,7 +2,9 @@
 
 import asyncio
 import ctypes
+import threading
 import time
+from collections.abc import Callable
 
 from ringcast import Actor, job
 
@@ -27,6 +29,17 @@ class Driver(Actor, name="hot.Driver", isolated=True):
     async def hold_the_gil(self, seconds: int) -> int:
         return int(ctypes.PyDLL(None).sleep(seconds))  # gil
 
+    async def hold_among_threads(self, seconds: int) -> None:
+        ended = threading.Event()
+        for _ in range(40):
+            threading.Thread(target=wait_deep_down, args=(20, ended)).start()
+        ctypes.PyDLL(None).sleep(seconds)  # threads
+        ended.set()
+
+
+def wait_deep_down(depth: int, ended: threading.Event) -> bool:
+    return wait_deep_down(depth - 1, ended) if depth else ended.wait()
+
 
 @job(name="hot.crunch")
 def crunch(seconds: float) -> None:
@@ -40,3 +53,22 @@ def wait_in_c(seconds: int) -> int:
 
 def nap(seconds: float) -> None:
     time.sleep(seconds)  # task
+
+
+def without_wraps(function: Callable[[float], None]) -> Callable[[float], None]:
+    def wrapper(seconds: float) -> None:
+        function(seconds)
+
+    return wrapper
+
+
+@job(name="hot.first")
+@without_wraps
+def first(seconds: float) -> None:
+    burn(seconds)
+
+
+@job(name="hot.second")
+@without_wraps
+def second(seconds: float) -> None:
+    burn(seconds)

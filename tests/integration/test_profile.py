@@ -1,9 +1,13 @@
 """`ringcast profile` finds the lines that use the processor, and other commands the line that a worker is running."""
 
 import asyncio
+import importlib
 import json
+import os
+import subprocess
 import sys
 from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +15,8 @@ import pytest
 
 from ringcast import Node, submit, using
 from ringcast.runtime.cli.options import QueryOptions
+from ringcast.runtime.profiles import node_profile
+from ringcast.runtime.profiles.sampler import SampledProcess
 from ringcast.runtime.reports.errors import RefusedError
 from tests.integration import hot_lines
 from tests.integration.hot_lines import SECRET, Driver, Mill, crunch, nap, wait_in_c
@@ -94,6 +100,62 @@ async def test_a_worker_that_starts_meanwhile_is_sampled_and_a_second_profile_is
     assert ["task", "burn"] in [line.split()[:2] for line in result.stdout.splitlines()], result
 
 
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+async def test_jobs_that_share_a_file_name_or_a_decorator_are_told_apart(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.syspath_prepend(tmp_path)
+    source = f"import ringcast, {hot_lines.__name__} as hot\n@ringcast.job\ndef run(s: int) -> None: hot.burn(s)\n"
+    packages = ["hot_billing", "hot_mail"]
+    for package in packages:
+        (tmp_path / package).mkdir()
+        (tmp_path / package / "jobs.py").write_text(source)
+    jobs = [*(importlib.import_module(f"{package}.jobs").run for package in packages), hot_lines.first]
+    async with Node(cluster=new_cluster(), discovery=[], store="memory:") as node:
+        await (await node.enqueue(hot_lines.second, 0)).result()
+        running = [await node.enqueue(one, 60) for one in jobs]
+        for handle in running:
+            await until_shown(node, "Its process is at hot_lines.py", "runs", "show", handle.id)
+        result = await command(node, "profile", "--seconds=2", "--json")
+        for handle in running:
+            await handle.cancel()
+    names = {row["name"] for row in json.loads(result.stdout)["work"] if row["kind"] == "job"}
+    assert names == {"hot_billing.jobs:run", "hot_mail.jobs:run", "first"}
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+async def test_a_profile_ends_although_the_application_occupies_the_threads_of_the_loop(node: Node) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))  # The command occupies that one.
+    async with asyncio.timeout(30):
+        assert (await command(node, "profile", "--seconds=0.1")).exit_code == 0
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+async def test_a_profile_ends_although_a_fork_of_the_node_has_the_samplers_input(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copies: list[int] = []
+    monkeypatch.setattr(
+        node_profile, "allow_sampler", lambda pid: copies.append(os.open(f"/proc/{pid}/fd/0", os.O_WRONLY))
+    )
+    try:
+        async with asyncio.timeout(30):
+            await command(node, "profile", "--seconds=0.1")
+    finally:
+        os.close(*copies)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+def test_a_worker_that_ends_before_its_first_sample_has_not_refused() -> None:
+    with subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE) as worker:
+        process = SampledProcess(worker.pid)
+        assert worker.stdin is not None
+        os.write(worker.stdin.fileno(), b"\n")
+        os.waitid(os.P_PID, worker.pid, os.WEXITED | os.WNOWAIT)
+        process.sample()
+    assert process.refusal is None
+
+
 @pytest.mark.skipif(sys.version_info >= (3, 15), reason="has Python's sampler")
 async def test_without_the_sampler_the_error_says_what_to_do(node: Node) -> None:
     result = await command(node, "profile", "--seconds=1")
@@ -109,6 +171,14 @@ async def test_why_shows_the_line_on_which_c_code_holds_the_gil(node: Node) -> N
     for _ in range(3):
         await until_shown(node, f"at {line_of('gil')}", "why", "Driver", "a")
     assert await holding == 0, "its sleep was cut short"
+
+
+async def test_why_shows_the_line_of_the_main_thread_among_many(node: Node) -> None:
+    driver = using(node.ref(Driver, "a"), timeout=60)
+    await driver.hold_the_gil(0)
+    holding = submit(driver.hold_among_threads, 6)
+    await until_shown(node, f"at {line_of('threads')}", "why", "Driver", "a")
+    await holding
 
 
 async def test_runs_show_has_the_line_of_a_job_and_does_not_interrupt_it(node: Node) -> None:

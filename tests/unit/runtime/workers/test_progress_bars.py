@@ -41,3 +41,37 @@ async def test_a_running_bar_shows_its_present_frame_and_dots_are_all_kept() -> 
         printed.add(data, keeper)
         await asyncio.sleep(2)
     assert read_all(log)[0] == ["loading .", ".", "3 %"]
+
+
+async def kept_of(*writes: str, pause: float) -> list[str]:
+    log = RecentLog()
+    keeper = LineKeeper(log, LineOrigin("n"))
+    printed = PrintedLines()
+    for text in writes:
+        printed.add(text.encode(), keeper)
+        await asyncio.sleep(pause)
+    printed.finish()
+    return read_all(log)[0]
+
+
+@pytest.mark.parametrize("pause", [0, 2])
+@pytest.mark.parametrize(
+    ("writes", "line"),
+    [
+        (["the row 7,ann\r has no price\n"], "the row 7,ann\r has no price"),
+        (["loading the model", "\r1 %", "\r2 %", "\n"], "loading the model\r2 %"),
+        (["done", "\r", "\n"], "done\r"),
+    ],
+    ids=["value", "before a bar", "lone return"],
+)
+@simulated
+async def test_text_that_is_no_frame_is_kept(writes: list[str], line: str, pause: float) -> None:
+    assert await kept_of(*writes, pause=pause) == [line]
+
+
+@pytest.mark.parametrize("pause", [0, 2])
+@simulated
+async def test_a_bar_below_another_does_not_keep_its_frames(pause: float) -> None:
+    inner = [text for step in range(20) for text in ("\n", f"\rbatch {step}", "\x1b[A")]
+    writes = ["\repoch 0", *inner, "\repoch 1", "\n"]
+    assert await kept_of(*writes, pause=pause) == ["epoch 0", "epoch 1"]
