@@ -36,6 +36,8 @@ AREA_BYTES = _HEAD_BYTES + STACK_BYTES
 _PR_SET_PTRACER = 0x59616D61
 
 _FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)
+_ESCAPED = re.compile(r"\\(?:x[a-f][\da-f]|u(?!d[89a-f])[\da-f]{4})")
+"""How `faulthandler` writes a letter beyond ASCII."""
 
 
 class Frame(NamedTuple):
@@ -123,7 +125,7 @@ class InspectionArea:
         _, main, descriptor = _IDS.unpack_from(self._memory, self._start + _SAMPLER.size)
         text = self._read_file(pid, descriptor) or ""
         found = re.search(rf"^Thread 0x0*{main:x} .*\n((?:  .*\n)*)", text, re.MULTILINE)
-        return _frames_in(found[1]) if found else []
+        return _frames_in(_ESCAPED.sub(lambda code: chr(int(code[0][2:], 16)), found[1])) if found else []
 
     def _read_file(self, pid: int, descriptor: int, *, clears: bool = False) -> str | None:
         """Return what the file has behind the shared memory, or None if the worker no longer has the file there."""

@@ -56,8 +56,8 @@ def profile(options: QueryOptions, members: tuple[str, ...], seconds: float, out
     Samples all threads of each member and of its worker processes. A MEMBER is an address or the start of an id, and
     the default is all. The nodes need Linux and Python 3.15. Only names and line numbers are shown, and no values.
 
-    Time in a library counts for the line of yours that has called it. A task that a handler has created is listed by
-    its own function, as `other`. Subprocesses that your code starts are left out.
+    Time in a library counts for the line of yours that has called it. A thread, or a task that a handler has created,
+    is listed by its own function, as `other`. Subprocesses that your code starts are left out.
 
     Exits with code 1 if a member does not respond, or cannot be sampled.
     """

@@ -68,6 +68,8 @@ def work_of(stack: Sequence[Frame], declared: Mapping[str, Sequence[str]]) -> tu
         if own := [position for position in range(begin, len(stack)) if origin_of(stack[position].file) is wanted]:
             first = next((position for position in own if not _WRAPPER.search(stack[position].function)), own[0])
             frames = stack[first:]
+            if frames[0].function == "<module>":
+                return SampledWork(OTHER, f"module {os.path.basename(frames[0].file)}", _line_in(frames)), frames
             return SampledWork(_kind_after(stack[: own[0]]), frames[0].function, _line_in(frames)), frames
     return SampledWork(OTHER, "ringcast and Python", ""), stack[begin:]
 
@@ -93,4 +95,4 @@ def _line_in(frames: Sequence[Frame]) -> str:
     """Return the innermost line that has the origin of the first frame."""
     origin = origin_of(frames[0].file)
     frame = next(frame for frame in reversed(frames) if origin_of(frame.file) is origin)
-    return f"{os.path.basename(frame.file)}:{frame.line}"
+    return frame.file and f"{os.path.basename(frame.file)}:{frame.line}"

@@ -34,6 +34,9 @@ STACKS_MAX = 5000
 
 FRAMES_MAX = 100
 
+TOO_DEEP = (Frame("", 0, "a stack too deep to read"),)
+"""Python's sampler gives up at about a thousand frames. The time must not go missing for that."""
+
 
 class SampledProcess:
     """One process, with its samples so far.
@@ -68,7 +71,9 @@ class SampledProcess:
         except (PermissionError, SystemExit) as error:  # A worker may admit the sampler a little later.
             self.refusal = None if self._has_ended() else str(error)
             return
-        except OSError, RuntimeError, UnicodeDecodeError, MemoryError:  # It has ended, or its frames have just changed.
+        except (OSError, RuntimeError, UnicodeDecodeError, MemoryError) as error:
+            if "Too many stack frames" in str(error):  # Otherwise it has ended, or its frames have just changed.
+                self.samples[TOO_DEEP] += 1
             return
         for thread in (thread for interpreter in interpreters for thread in interpreter.threads):
             if stack := tuple(map(_frame_of, reversed(thread.frame_info))):

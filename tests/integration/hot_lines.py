@@ -2,6 +2,7 @@
 
 import asyncio
 import ctypes
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -33,7 +34,7 @@ class Driver(Actor, name="hot.Driver", isolated=True):
         ended = threading.Event()
         for _ in range(40):
             threading.Thread(target=wait_deep_down, args=(20, ended)).start()
-        ctypes.PyDLL(None).sleep(seconds)  # threads
+        exec(compile("sleep(seconds)", "größe.py", "exec"), {"sleep": ctypes.PyDLL(None).sleep, "seconds": seconds})
         ended.set()
 
 
@@ -44,6 +45,15 @@ def wait_deep_down(depth: int, ended: threading.Event) -> bool:
 @job(name="hot.crunch")
 def crunch(seconds: float) -> None:
     burn(seconds)
+
+
+@job(name="hot.deep")
+def burn_deep_down(depth: int) -> None:
+    def descend(left: int) -> None:
+        return descend(left - 1) if left else burn(60)
+
+    sys.setrecursionlimit(2 * depth)
+    descend(depth)
 
 
 @job(name="hot.wait")

@@ -16,8 +16,11 @@ import pytest
 from ringcast import Node, submit, using
 from ringcast.runtime.cli.options import QueryOptions
 from ringcast.runtime.profiles import node_profile
+from ringcast.runtime.profiles.attribution import work_of
 from ringcast.runtime.profiles.sampler import SampledProcess
 from ringcast.runtime.reports.errors import RefusedError
+from ringcast.runtime.workers.dedicated import requests
+from ringcast.system.inspection import Frame
 from tests.integration import hot_lines
 from tests.integration.hot_lines import SECRET, Driver, Mill, crunch, nap, wait_in_c
 from tests.integration.web.processes import browser_pages
@@ -51,8 +54,8 @@ async def until_shown(node: Node, text: str, *words: object) -> None:
 
 def check_page(file: Path) -> None:
     with browser_pages(1) as [page]:
-        requests: list[str] = []
-        page.on("request", lambda request: requests.append(request.url))
+        loaded: list[str] = []
+        page.on("request", lambda request: loaded.append(request.url))
         page.goto(file.as_uri())
         bar = page.get_by_role("button", name="handler: Mill.grind")
         before: Any = bar.bounding_box()
@@ -60,7 +63,7 @@ def check_page(file: Path) -> None:
         after: Any = bar.bounding_box()
         assert after["width"] > before["width"]
         assert not page.get_by_role("button", name="job: hot.crunch").is_visible()
-        assert requests == [file.as_uri()]
+        assert loaded == [file.as_uri()]
 
 
 @pytest.mark.thorough
@@ -156,6 +159,20 @@ def test_a_worker_that_ends_before_its_first_sample_has_not_refused() -> None:
     assert process.refusal is None
 
 
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+async def test_the_time_of_a_very_deep_stack_is_not_left_out(node: Node) -> None:
+    running = await node.enqueue(hot_lines.burn_deep_down, 3000)
+    await until_shown(node, line_of("burn"), "runs", "show", running.id)
+    result = await command(node, "profile", "--seconds=1")
+    await running.cancel()
+    assert "a stack too deep to read" in result.stdout
+
+
+def test_the_import_of_a_jobs_module_is_not_called_isolated() -> None:
+    stack = [Frame(requests.__file__, 1, "RequestHandler.handle"), Frame("/srv/shop.py", 4, "<module>")]
+    assert work_of(stack, {})[0] == ("other", "module shop.py", "shop.py:4")
+
+
 @pytest.mark.skipif(sys.version_info >= (3, 15), reason="has Python's sampler")
 async def test_without_the_sampler_the_error_says_what_to_do(node: Node) -> None:
     result = await command(node, "profile", "--seconds=1")
@@ -177,7 +194,7 @@ async def test_why_shows_the_line_of_the_main_thread_among_many(node: Node) -> N
     driver = using(node.ref(Driver, "a"), timeout=60)
     await driver.hold_the_gil(0)
     holding = submit(driver.hold_among_threads, 6)
-    await until_shown(node, f"at {line_of('threads')}", "why", "Driver", "a")
+    await until_shown(node, "at größe.py:1", "why", "Driver", "a")
     await holding
 
 
