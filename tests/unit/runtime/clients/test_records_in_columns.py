@@ -82,7 +82,7 @@ def generated(rng: random.Random, levels: int) -> Any:
     cls: Any = rng.choice([Line, Order, Part, Span])
 
     def make() -> Any:
-        record = Span(1, detail()) if cls is Span else cls(count=1, detail=detail())
+        record: Any = Span(1, detail()) if cls is Span else cls(count=1, detail=detail())
         if cls is not Span and rng.random() < 0.01:
             record.count = -1
         if cls is Order and rng.random() < 0.1:
