@@ -107,7 +107,7 @@ async def test_a_worker_that_starts_meanwhile_is_sampled_and_a_second_profile_is
 async def test_jobs_that_share_a_file_name_or_a_decorator_are_told_apart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     source = f"import ringcast, {hot_lines.__name__} as hot\n@ringcast.job\ndef run(s: int) -> None: hot.burn(s)\n"
     packages = ["hot_billing", "hot_mail"]
     for package in packages:
@@ -138,9 +138,11 @@ async def test_a_profile_ends_although_a_fork_of_the_node_has_the_samplers_input
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     copies: list[int] = []
-    monkeypatch.setattr(
-        node_profile, "allow_sampler", lambda pid: copies.append(os.open(f"/proc/{pid}/fd/0", os.O_WRONLY))
-    )
+
+    def copy_input(pid: int) -> None:
+        copies.append(os.open(f"/proc/{pid}/fd/0", os.O_WRONLY))
+
+    monkeypatch.setattr(node_profile, "allow_sampler", copy_input)
     try:
         async with asyncio.timeout(30):
             await command(node, "profile", "--seconds=0.1")
