@@ -10,6 +10,7 @@ would cut short a driver's ``usleep``.
 
 import contextlib
 import faulthandler
+import glob
 import mmap
 import os
 import re
@@ -33,6 +34,9 @@ _HEAD_BYTES = _SAMPLER.size + _IDS.size
 
 AREA_BYTES = _HEAD_BYTES + STACK_BYTES
 
+_TURN_NANOSECONDS = 3_000_000
+"""More processor time than a thread needs to wait for the GIL for a while, and less than a turn with it."""
+
 _PR_SET_PTRACER = 0x59616D61
 
 _FRAME = re.compile(r'^  File "(.*)", line (\d+) in (.*)$', re.MULTILINE)
@@ -55,6 +59,20 @@ def allow_sampler(pid: int) -> None:
             import ctypes
 
             ctypes.CDLL(None).prctl(_PR_SET_PTRACER, ctypes.c_ulong(pid), 0, 0, 0)
+
+
+def thread_times(pid: int) -> dict[str, int]:
+    """Return the processor time of each of a process's threads in nanoseconds, as far as the system tells it."""
+    times: dict[str, int] = {}
+    for path in glob.glob(f"/proc/{pid}/task/*/schedstat"):
+        with contextlib.suppress(OSError), open(path, "rb") as file:
+            times[path] = int(file.read().split()[0])
+    return times
+
+
+def have_taken_turns(before: dict[str, int], after: dict[str, int]) -> bool:
+    """Return whether several threads have run between two `thread_times`. The GIL may then just be in demand."""
+    return sum(time - before.get(thread, 0) > _TURN_NANOSECONDS for thread, time in after.items()) > 1
 
 
 class InspectedWorker:

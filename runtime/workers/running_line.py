@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from ringcast._timing.clock import monotonic
 from ringcast.system.code_origins import CodeOrigin, origin_of
-from ringcast.system.inspection import Frame, InspectionArea
+from ringcast.system.inspection import Frame, InspectionArea, have_taken_turns, thread_times
 from ringcast.system.processes import Child
 
 from .worker_main import POSITIONS_BYTES
@@ -38,6 +38,8 @@ class StackReader:
         self.area.take_answer()  # It would be a late one.
         self._child.inspect()
         signal_at = monotonic() + ANSWER_SECONDS
+        times = thread_times(pid)
+        may_signal = True
         is_signalled = False
         written: list[Frame] = []
         while monotonic() < signal_at + DUMP_SECONDS:
@@ -48,8 +50,9 @@ class StackReader:
                 before, written = written, self.area.signalled_frames(pid)
                 if written and written == before:
                     break
-            elif monotonic() >= signal_at:
-                is_signalled = self.area.send_signal(pid)
+            elif monotonic() >= signal_at and may_signal:
+                may_signal = not have_taken_turns(times, thread_times(pid))
+                is_signalled = may_signal and self.area.send_signal(pid)
         return written
 
 

@@ -37,6 +37,20 @@ class Driver(Actor, name="hot.Driver", isolated=True):
         exec(compile("sleep(seconds)", "größe.py", "exec"), {"sleep": ctypes.PyDLL(None).sleep, "seconds": seconds})
         ended.set()
 
+    async def share_the_gil(self, seconds: int) -> None:
+        def spin() -> None:
+            started.wait()
+            burn(end - time.monotonic())
+
+        end = time.monotonic() + seconds
+        started = threading.Event()
+        threads = [threading.Thread(target=spin) for _ in range(100)]
+        for thread in threads:
+            thread.start()
+        started.set()
+        for thread in threads:
+            thread.join()
+
 
 def wait_deep_down(depth: int, ended: threading.Event) -> bool:
     return wait_deep_down(depth - 1, ended) if depth else ended.wait()

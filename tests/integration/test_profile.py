@@ -20,7 +20,7 @@ from ringcast.runtime.profiles.attribution import work_of
 from ringcast.runtime.profiles.sampler import SampledProcess
 from ringcast.runtime.reports.errors import RefusedError
 from ringcast.runtime.workers.dedicated import requests
-from ringcast.system.inspection import Frame
+from ringcast.system.inspection import Frame, InspectionArea
 from tests.integration import hot_lines
 from tests.integration.hot_lines import SECRET, Driver, Mill, crunch, nap, wait_in_c
 from tests.integration.web.processes import browser_pages
@@ -195,9 +195,23 @@ async def test_why_shows_the_line_on_which_c_code_holds_the_gil(node: Node) -> N
 async def test_why_shows_the_line_of_the_main_thread_among_many(node: Node) -> None:
     driver = using(node.ref(Driver, "a"), timeout=60)
     await driver.hold_the_gil(0)
-    holding = submit(driver.hold_among_threads, 6)
-    await until_shown(node, "at größe.py:1", "why", "Driver", "a")
+    holding = submit(driver.hold_among_threads, 8)
+    for _ in range(2):  # The first might be the answer that comes when the GIL is free.
+        await until_shown(node, "at größe.py:1", "why", "Driver", "a")
     await holding
+
+
+async def test_a_worker_whose_threads_share_the_gil_gets_no_signal(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """On Python 3.14, `faulthandler` can crash a process whose frames change."""
+    signalled: list[int] = []
+    monkeypatch.setattr(InspectionArea, "send_signal", signalled.append)
+    driver = using(node.ref(Driver, "a"), timeout=60)
+    await driver.hold_the_gil(0)
+    sharing = asyncio.ensure_future(driver.share_the_gil(4))
+    while not sharing.done():
+        await command(node, "why", "Driver", "a")
+    await sharing
+    assert not signalled
 
 
 async def test_runs_show_has_the_line_of_a_job_and_does_not_interrupt_it(node: Node) -> None:
