@@ -18,9 +18,13 @@ import signal
 import struct
 import sys
 import threading
+import time
 from typing import NamedTuple
 
 from ..interpreter.frames import frames_of_thread
+
+CAN_SAMPLE = sys.platform == "linux"
+"""Whether a process may read another one's memory and processor time without special rights."""
 
 STACK_BYTES = 1 << 14
 
@@ -73,6 +77,23 @@ def thread_times(pid: int) -> dict[str, int]:
 def have_taken_turns(before: dict[str, int], after: dict[str, int]) -> bool:
     """Return whether several threads have run between two `thread_times`. The GIL may then just be in demand."""
     return sum(time - before.get(thread, 0) > _TURN_NANOSECONDS for thread, time in after.items()) > 1
+
+
+def processor_time(pid: int) -> float:
+    """Return the seconds that a process has run, or raise `OSError`. This needs `CAN_SAMPLE`."""
+    if sys.platform == "linux":
+        return time.clock_gettime(~pid << 3 | 2)  # This is what `clock_getcpuclockid` computes.
+    else:
+        raise OSError("only Linux has the clocks of other processes")
+
+
+def has_ended(pid: int) -> bool:
+    """Return whether a process's memory is gone, which happens before its parent hears of the end."""
+    try:
+        with open(f"/proc/{pid}/cmdline", "rb") as file:
+            return not file.read(1)
+    except OSError:
+        return True
 
 
 class InspectedWorker:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import RingcastError
 from ringcast.system.child import calling
-from ringcast.system.inspection import allow_sampler
+from ringcast.system.inspection import CAN_SAMPLE, allow_sampler
 
 from ..jobs.job_actor import job_of
 from .attribution import function_key
@@ -44,7 +44,7 @@ class NodeProfiler:
         """Return the ``stacks`` of so many seconds, each a `SampledStack`, and what is ``missing``, if anything."""
         if not 0 < seconds <= SECONDS_MAX:
             raise ValueError(f"a profile takes up to {SECONDS_MAX} seconds")
-        if sys.platform != "linux":
+        if not CAN_SAMPLE:
             raise RingcastError("only a node on Linux can be profiled; use `python -m profiling.sampling` there")
         if sys.version_info < (3, 15):
             raise RingcastError("Python 3.14 has no sampler: run this node with Python 3.15, or use py-spy there")

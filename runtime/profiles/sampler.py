@@ -15,14 +15,12 @@ import queue
 import random
 import sys
 import threading
-import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from pathlib import Path
 from typing import Any
 
 from ringcast.system.code_origins import origin_of
-from ringcast.system.inspection import Frame
+from ringcast.system.inspection import Frame, has_ended, processor_time
 
 from .attribution import SampledStack, work_of
 
@@ -50,26 +48,23 @@ class SampledProcess:
         self.samples = Counter[tuple[Frame, ...]]()
         self._pid = pid
         self._profiler: Any = None
-        self._began = self._latest = self._processor_time()
+        self._began = self._latest = processor_time(self._pid)
 
     @property
     def seconds(self) -> float:
         """The processor time that it has used."""
         return self._latest - self._began
 
-    def _processor_time(self) -> float:
-        return time.clock_gettime(~self._pid << 3 | 2)  # This is what Linux's `clock_getcpuclockid` computes.
-
     def sample(self) -> None:
         """Count the stack of each thread that is on a processor."""
         try:
             before = self._latest
-            self._latest = self._processor_time()
+            self._latest = processor_time(self._pid)
             if self._latest == before:
                 return
             interpreters = self._attached().dump_stack()
         except (PermissionError, SystemExit) as error:  # A worker may admit the sampler a little later.
-            self.refusal = None if self._has_ended() else str(error)
+            self.refusal = None if has_ended(self._pid) else str(error)
             return
         except (OSError, RuntimeError, UnicodeDecodeError, MemoryError) as error:
             if "Too many stack frames" in str(error):  # Otherwise it has ended, or its frames have just changed.
@@ -78,13 +73,6 @@ class SampledProcess:
         for thread in (thread for interpreter in interpreters for thread in interpreter.threads):
             if stack := tuple(map(_frame_of, reversed(thread.frame_info))):
                 self.samples[stack] += 1
-
-    def _has_ended(self) -> bool:
-        """Return whether its memory is gone, which happens before its parent hears of the end."""
-        try:
-            return not Path(f"/proc/{self._pid}/cmdline").read_bytes()
-        except OSError:
-            return True
 
     def _attached(self) -> Any:
         if self._profiler is None:
