@@ -102,7 +102,7 @@ def actors(operator: Operator) -> None:
     assert operator.json("tasks")["tasks"] == []
 
 
-@case("profile", reads_only=True)
+@case("profile")
 def profile(operator: Operator) -> None:
     assert not operator.json("profile --seconds 1")["silent"]
 
