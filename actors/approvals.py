@@ -1,6 +1,6 @@
 """The values of approvals: what a workflow gets from `Context.approval`, and what an approver is shown."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

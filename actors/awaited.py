@@ -1,7 +1,5 @@
 """`awaited`: marks the coroutine methods whose effect a durable actor's turn must not lack."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Callable, Coroutine

@@ -6,8 +6,6 @@ batch that is not full would only wait in a mailbox, where no further item could
 A batch belongs to none of its callers: it runs in a task of its own, in an empty context.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import math

@@ -11,8 +11,6 @@ References:
     section 4.3: let some other process do the error recovery.
 """
 
-from __future__ import annotations
-
 import enum
 
 

@@ -4,8 +4,6 @@ A step that meets an unavailable actor is normally repeated until that actor is 
 which the program has set itself. The step's function may make any call, so the router reports those that have one.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """`Dict` and `Cache`: the public interface of values by key, spread over the nodes."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Concatenate, TypedDict, Unpack, cast, overload

@@ -4,8 +4,6 @@ A subclass must declare its state type and be able to create an initial state. H
 two turns that share the state could not be committed or rolled back separately.
 """
 
-from __future__ import annotations
-
 import inspect
 from datetime import timedelta
 from types import EllipsisType

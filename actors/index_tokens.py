@@ -5,8 +5,6 @@ There is one for each index, and one for the whole set of a class. They stand fo
 fields, the members of its enums and what hides or masks a field, so a release that changes these writes the JSON anew.
 """
 
-from __future__ import annotations
-
 import base64
 import contextlib
 import functools

@@ -1,6 +1,6 @@
 """`index`: finds durable actors by a value that is computed from their state."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 import inspect
 from abc import ABC, abstractmethod

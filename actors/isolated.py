@@ -3,8 +3,6 @@
 `runtime.isolation` implements both.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Concatenate, NoReturn, cast

@@ -1,7 +1,5 @@
 """`JobTarget`: what `Context` and the runtime's lower layers know of a function with ``@job``."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The public interface of locks, semaphores and rate limiters."""
 
-from __future__ import annotations
-
 import math
 from contextlib import AbstractAsyncContextManager
 from typing import cast

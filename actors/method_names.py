@@ -4,8 +4,6 @@
 on each access, so candidates are compared by what they are made of.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections.abc import Collection

@@ -5,8 +5,6 @@ A decorated method is a chain of *layers*, from the class attribute down to the 
 anything else through an adapter that binds it as Python would.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """`named`: stable names for records and exceptions, independent of where their classes are defined."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any
 

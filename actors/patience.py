@@ -5,8 +5,6 @@ handler that such code waits for, which learns of that from the last entry of it
 no chain, so there its automatic key tells.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass

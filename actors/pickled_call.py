@@ -1,7 +1,5 @@
 """`PickledCall`: a call that is made by whoever loads a pickle."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

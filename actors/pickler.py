@@ -8,8 +8,6 @@ A global that a ``lazy import`` has bound stays lazy on both sides.
 Import this module lazily: cloudpickle is slow to import.
 """
 
-from __future__ import annotations
-
 import functools
 import importlib
 import io

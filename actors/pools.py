@@ -1,7 +1,5 @@
 """Pools: one ref to many identical actors."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import cast
 

@@ -4,8 +4,6 @@ A copy would carry the sender's credentials to another machine, or make all rece
 pickled by name, which also covers the methods that are bound to them and the objects that hold them.
 """
 
-from __future__ import annotations
-
 import pkgutil
 import sys
 from typing import Any

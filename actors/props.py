@@ -1,7 +1,5 @@
 """`props`: an actor class with type-checked constructor arguments, which can be sent to another node."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,7 +4,7 @@ A dependency is identified by the name of its type, not by the type object. So i
 in a script that imports itself, and by a class that was sent by value.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 import typing
 from collections.abc import Awaitable, Callable, Collection, Iterable

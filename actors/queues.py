@@ -1,7 +1,5 @@
 """`Queue`: the public interface of work queues."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager

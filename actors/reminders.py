@@ -4,8 +4,6 @@ A reminder is stored with the actor's state, and fired by the node that owns the
 node could fire on time is *missed*.
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from bisect import bisect_left

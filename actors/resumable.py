@@ -1,6 +1,6 @@
 """Validates resumable handlers, prevents access to the state between steps, and provides `current_run`."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Repeats an ask that failed for a passing reason, as far as its `Certainty` makes that safe."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import random

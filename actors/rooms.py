@@ -1,6 +1,6 @@
 """`follow` and `presence`: the public interface for reading an actor's list live, and for seeing who is there."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 from abc import ABC, abstractmethod
 from contextlib import AbstractAsyncContextManager

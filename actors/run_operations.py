@@ -4,8 +4,6 @@ Each resumable handler ``answer`` brings one message for each operation, named l
 are routed, limited and authorized like any call, and are exposed if their handler is. No method can have such a name.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Iterable
 from typing import Final, Literal, get_args

@@ -4,8 +4,6 @@ A mark is an exclusion, a serializer or a secret. An SQL view heeds them, and is
 has a description that is the same in every process. This module does not import pydantic.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import sys

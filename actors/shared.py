@@ -3,8 +3,6 @@
 A mixin declares the signature, documentation and result type once. The runtime loads the implementation on first use.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

@@ -4,8 +4,6 @@ Annotations are evaluated when they are first read, and `inspect.signature` read
 which is imported for type checkers only, or defined further down, would raise `NameError` there.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from annotationlib import Format

@@ -1,7 +1,5 @@
 """Keys of spawned actors: a marker, and the actor's path in the supervision tree."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, cast
 
 from .keys import plain_key

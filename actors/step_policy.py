@@ -1,7 +1,5 @@
 """`StepPolicy`: the options of one step, and the rule for its next try."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import random

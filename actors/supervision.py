@@ -6,8 +6,6 @@ References:
     Erlang/OTP design principles, "Supervisor Behaviour".
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ Every actor supervises the actors that it spawns. A `Supervisor` lists them in `
 in that order whenever the supervisor starts.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from abc import ABC, abstractmethod

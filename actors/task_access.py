@@ -1,7 +1,5 @@
 """The types of `Context.tasks`. They are protocols, because this package cannot import the runtime's `Tasks`."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterable, Awaitable, Callable, Generator, Iterable
 from concurrent.futures import Executor

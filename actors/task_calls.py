@@ -3,8 +3,6 @@
 Such a job's name says nothing about the code that it runs. So listings, logs and Sentry add the field ``task``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """Checks the message of a timer or a reminder when it is set. A mistake would otherwise show only at its tick."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The types that `Context.transaction` takes. They describe the libraries' classes, so that none need be installed."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable
 from typing import Protocol
 

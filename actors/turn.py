@@ -4,8 +4,6 @@ A turn is the handling of one message by one activation. Tasks started by a hand
 variable and may outlive it. Call cycles are therefore detected at the target, which knows whether the turn still runs.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any

@@ -3,8 +3,6 @@
 Pickled code refers to these functions by the path of this module, also between releases, so the path must stay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

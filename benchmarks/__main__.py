@@ -1,7 +1,5 @@
 """Run a benchmark: ``python -m benchmarks [COMMAND] [ARGUMENTS]``. README.md in this folder describes them all."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import sys

@@ -6,8 +6,6 @@ The measured node makes all calls and hosts all actors and jobs. When it borrows
 the file. The two alternate, each round with new nodes and a new file. The folder should be on a real disk.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import subprocess

@@ -3,8 +3,6 @@
 A node stores one order that waits after five steps. Its row is then copied, and each check runs in a new process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -5,8 +5,6 @@ actors. The figure is the CPU time of `gc.collect`, as the median of five. Durab
 not on Python's heap. The last columns divide the lease by that time, and assume that it grows in proportion.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

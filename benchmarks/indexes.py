@@ -6,8 +6,6 @@ The rows are inserted in bulk, as a release without the index would have left th
 while it answers calls, and is killed halfway; a second one finishes. Times are medians of interleaved pairs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """The functions that `isolation` runs in other processes. Those import only this module."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -6,8 +6,6 @@ Each figure but the memory is the median ratio of rounds in which the two sides 
 own PostgreSQL, and is skipped without one. ``parallel`` needs two idle cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

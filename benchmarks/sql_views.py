@@ -5,8 +5,6 @@
 The rows for the report are inserted in bulk, as saves would leave them. Times are medians of interleaved pairs.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -9,8 +9,6 @@ remote call carries the value each way; casty, which is installed first, is sent
 five rounds.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -5,8 +5,6 @@ machines can have one name, and a member can announce any text. So a name is cle
 where it is read.
 """
 
-from __future__ import annotations
-
 import re
 
 from .features import HOST_NAME, listed_value

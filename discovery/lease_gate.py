@@ -15,8 +15,6 @@ References:
     The protocol documentation, "Leases".
 """
 
-from __future__ import annotations
-
 import threading
 
 from ringcast._timing.clock import boot_time

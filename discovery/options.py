@@ -1,7 +1,5 @@
 """The settings and callbacks that `Membership` passes to its `Driver`."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass

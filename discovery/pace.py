@@ -8,8 +8,6 @@ Leases, promises and the other times on which safety rests are never stretched. 
 `swim/health.py`, whichever is larger.
 """
 
-from __future__ import annotations
-
 from .profile import Profile
 
 __all__ = ["MembershipPace"]

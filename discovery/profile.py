@@ -8,8 +8,6 @@ References:
     Dadgar, Phillips, Currey. "Lifeguard". 2017, section 5 (the figures).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 __all__ = ["LAN", "LOCAL", "WAN", "Profile"]

@@ -12,8 +12,6 @@ References:
     discovery/README.md, "Broken paths".
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from .features import PATHS, Paths

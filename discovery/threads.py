@@ -4,8 +4,6 @@ They are created only through these two classes, so that a simulation can replac
 time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

@@ -11,8 +11,6 @@ The lot is a durable actor, closed by a reminder. It publishes each change to a 
 change is saved. The web server subscribes for each open page, and passes the messages on as server-sent events.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

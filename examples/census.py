@@ -11,8 +11,6 @@ The actors are in demo/actors.py, which is the file to read first. This one call
 result. It hosts nothing: the actors run in child processes that find each other by zeroconf, and share one SQLite file.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -7,8 +7,6 @@ several machines the steps are the same: run ``ringcast secret new``, start the 
 ``ringcast secret issue`` for each client.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

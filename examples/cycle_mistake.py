@@ -7,8 +7,6 @@ message at a time, so Left and Right would wait for each other. To fix that, use
 mark the handler with ``@handler(reentrant=True)``.
 """
 
-from __future__ import annotations
-
 from ringcast import Actor, CallCycle, Node, run, tell
 
 

@@ -13,8 +13,6 @@ On several machines, also set ``RINGCAST_LISTEN=0.0.0.0:7400``, and give each th
 docs/guides/devices.md explains the parts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import json

@@ -6,8 +6,6 @@ Expect ``2``, ``3``, then ``0 1 2``. Two copies of this program running at the s
 key decides which node hosts it.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator
 
 from ringcast import Actor, Node, handler, run, tell

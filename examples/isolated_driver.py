@@ -9,8 +9,6 @@ Expect the second program to weigh five samples and end. One crashes the driver 
 Ctrl-C. docs/guides/lan.md has the settings for a system that must survive power cuts.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import time

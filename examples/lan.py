@@ -8,8 +8,6 @@ and the count continues on another. Only machines with the secret can join. With
 name a node with ``--seed 10.0.0.5:7400``. docs/guides/lan.md has the recipe for a system that must last.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -8,8 +8,6 @@ notebook cell, a REPL or a function travels by value (here: defined in a functio
 the next call takes the new code along. Both nodes must allow pickle, which is the default.
 """
 
-from __future__ import annotations
-
 import os
 import statistics
 import subprocess

@@ -6,8 +6,6 @@ Expect ``book: shipped``, ``piano: refunded`` and ``yacht: denied``, each after 
 takes the orders stops while they wait for approval. A new node finishes them, and reserves nothing a second time.
 """
 
-from __future__ import annotations
-
 import asyncio
 import tempfile
 from datetime import timedelta

@@ -10,8 +10,6 @@ it is delivered whichever node is killed, and takes effect exactly once. Each ac
 program checks that in the end.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -9,8 +9,6 @@ script serves itself, fails now and then. The queue repeats those items, and the
 Storing a product twice does no harm. A topic feeds the progress bar.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

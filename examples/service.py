@@ -8,8 +8,6 @@ loopback, visits itself twice and ends. To serve for longer, with two workers th
     uvicorn --app-dir examples --workers 2 service:app
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 

@@ -6,8 +6,6 @@ Expect what ann and bob each hear: three lines, in the same order, then ``the ro
 A `read_only` stream holds no turn, so `post` runs whenever the listeners wait for news.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 

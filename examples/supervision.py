@@ -7,8 +7,6 @@ after it. Finally the database is down for a while, and a page requested meanwhi
 stderr gives the reason for each restart.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 

@@ -11,8 +11,6 @@ four compute at once. The server saves its weights as a checkpoint, and continue
 checkpoint takes 64 KiB: for a larger model, write the weights to a shared disk, and save only the file's name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -3,8 +3,6 @@
 Each raises `ValueError` for a text that it cannot read. The caller names the setting, and says what it takes.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import timedelta
 from decimal import Decimal

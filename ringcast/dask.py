@@ -1,7 +1,5 @@
 """Runs a `dask.distributed` cluster on the nodes, for shuffles and joins of more data than one machine holds."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Iterator

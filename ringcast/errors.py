@@ -30,8 +30,6 @@ are kept when an error is pickled or sent to another node.
     └── ConfigError               an option is invalid
 """
 
-from __future__ import annotations
-
 import enum
 from concurrent.futures import BrokenExecutor
 from typing import Any, Self

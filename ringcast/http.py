@@ -1,6 +1,6 @@
 """ASGI apps to mount in a web service. They need ``pip install 'ringcast[http]'``."""
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 import os
 from typing import TYPE_CHECKING

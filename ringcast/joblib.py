@@ -13,8 +13,6 @@ Example:
     ```
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import multiprocessing

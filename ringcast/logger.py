@@ -9,8 +9,6 @@ Errors also go to the `logging` module, unless structlog sends them there. So do
 A node's warnings, and the errors that its store causes, follow the rule in `repeated_lines`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import random

@@ -9,8 +9,6 @@ Locations that a test sets by argument or environment variable are used unchange
 store even if they belong to different clusters.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import os

@@ -19,7 +19,7 @@ Tests can use asyncio, and also `time`, `datetime` and `random` in modules that 
 programs' files and real threads are not simulated. See docs/guides/testing.md.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 import asyncio
 import functools

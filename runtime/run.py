@@ -1,7 +1,5 @@
 """`run`: the entry point that sets up the event loop for a program with a node."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -6,8 +6,6 @@ one, it reads the names of payloads, and prints the CPU seconds of a call with e
 Each system is imported only when it is used, because xoscar has an environment of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import os

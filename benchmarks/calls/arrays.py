@@ -6,8 +6,6 @@ copies nothing at the sender, and reads into a new array. The goal is that a dic
 as much as one array of the same total size. xoscar is skipped unless ``python -m benchmarks peers`` has installed it.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

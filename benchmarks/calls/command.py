@@ -5,8 +5,6 @@ median of the rounds' ratios. The exit code is 1 if a measurement fails. A misse
 shows only in the table.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -8,8 +8,6 @@ Both nodes run in this thread, so a remote operation counts both sides. Each ope
 because counting is slow and turns run inline for only a few milliseconds per iteration.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

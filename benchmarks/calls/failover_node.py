@@ -1,7 +1,5 @@
 """A node of the failover benchmark: ``failover_node CLUSTER SPLIT_BRAIN STORE SIZE [SEED SEED_PID]``."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -3,8 +3,6 @@
 The environments are in ``.venv-peers`` in the checkout, or in the folder that PEERS_HOME names.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

@@ -1,7 +1,5 @@
 """The comparisons of the calls benchmark, and their goals."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

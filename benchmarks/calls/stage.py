@@ -1,7 +1,5 @@
 """Starts the processes of each system, and times their loads in turn."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

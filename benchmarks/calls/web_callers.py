@@ -3,8 +3,6 @@
 They speak just enough HTTP, to leave the processor to the server, and check that no update is lost or repeated.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

@@ -4,8 +4,6 @@ A node has one scheduler, as a ringcast node has one event loop, and that sleeps
 only on the loopback interface, and no name daemon runs. A node ends when its input does, and so with this process.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import os

@@ -4,8 +4,6 @@ Each way commits to PostgreSQL before it answers, except ``unsaved``, which show
 actor runs in the web process, or on the node at SEED.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import sys

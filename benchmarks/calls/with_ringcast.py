@@ -1,7 +1,5 @@
 """ringcast's side: ``with_ringcast CLUSTER local|server|ADDRESS [hooked|unsampled|clear]``. ``clear`` has no TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import os

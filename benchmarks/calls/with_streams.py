@@ -1,7 +1,5 @@
 """Background streams that stay open, each on its own actor: ``with_streams CLUSTER server|ADDRESS``."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections.abc import AsyncIterator

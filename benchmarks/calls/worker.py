@@ -3,8 +3,6 @@
 The peers and the earlier commit run this too, so all are timed by the same loop. It imports only the standard library.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -5,8 +5,6 @@ one of calls with the same value to an actor in another process. Short series al
 machine's load affects all alike. Each figure is the median time of one operation.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -3,8 +3,6 @@
 All times are CPU time, and medians. Exits with 1 if a goal is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

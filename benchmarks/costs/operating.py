@@ -3,8 +3,6 @@
 Each node is a process. Needs the `test` extra and an idle machine, and exits with 1 if a goal is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import itertools

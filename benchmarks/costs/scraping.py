@@ -4,8 +4,6 @@ Rates are per CPU second of this process, which holds both nodes. Requests come 
 extra, and exits with 1 if a goal is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

@@ -5,8 +5,6 @@ first reply, and a second node until both views include it. Also breaks down the
 is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

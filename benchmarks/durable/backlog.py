@@ -4,8 +4,6 @@ A client sends them to a thousand keys. The time runs from a node's start until 
 process and a database of its own, so that the peak of its memory can be compared too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import time

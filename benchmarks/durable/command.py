@@ -6,8 +6,6 @@ moves into namespaces that have only the loopback, because Restate's server woul
 a row fails, for example by a wrong total. A peer that is left out shows only in the output.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import sys

@@ -4,8 +4,6 @@ A round checks its totals after the clock has stopped: the replies of each key m
 sample of the keys is read back.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

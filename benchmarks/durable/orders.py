@@ -3,8 +3,6 @@
 Both sides insert their rows through SQLAlchemy's ORM. A round counts the rows after the clock has stopped.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import random

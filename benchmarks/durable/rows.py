@@ -1,7 +1,5 @@
 """The comparisons of the durable benchmark."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from benchmarks.calls.rows import KEYS, Row, Work

@@ -1,7 +1,5 @@
 """Starts the processes of the systems that save."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """ringcast beside the application's table: ``tables_with_ringcast DATABASE``."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial

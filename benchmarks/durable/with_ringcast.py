@@ -4,8 +4,6 @@ With ``node`` and ``client`` the actors run on the server at ADDRESS, and the ca
 is defined only where it is measured, so that a fault in one leaves the other rows alone.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import sys

@@ -1,7 +1,5 @@
 """Starts the workers of one load, enqueues its jobs, and prints its figure. Workers report through a shared file."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

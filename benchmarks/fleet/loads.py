@@ -1,7 +1,5 @@
 """The workloads, and an ideal queue that gives each free process the oldest job at once, urgent ones first."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Mapping
 from random import Random

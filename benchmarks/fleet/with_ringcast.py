@@ -1,7 +1,5 @@
 """A node on PostgreSQL for each worker, with ``concurrency=None``. A further node without processes enqueues."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys

@@ -9,8 +9,6 @@ gossip that follows, and excludes what the node would have used idle. The nodes 
 cluster that loses leases has saturated them. Its figures then describe the machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import contextlib

@@ -1,7 +1,5 @@
 """The workloads of ``python -m benchmarks growth``. Each prepares `size` items and measures one block."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random

@@ -7,8 +7,6 @@ All timeouts are `LIMIT_S`. Every call must be answered or fail with an error, a
 Another actor on the same node is asked every 20 ms, and must not starve. Exits with 1 if a target is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

@@ -5,8 +5,6 @@ are copies of a real node's. One more node applies, and the voter decides the vi
 before TLS. No figure depends on the machine.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import random

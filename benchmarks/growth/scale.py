@@ -9,8 +9,6 @@
 Each part draws its curves into ``pictures`` next to ``--page``, or where ``--pictures`` says.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import subprocess

@@ -3,8 +3,6 @@
 The simulation comes from the property tests, and needs the test dependencies.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -4,8 +4,6 @@ A member counts its membership traffic, prints each view that it installs, and p
 Times are in seconds of the monotonic clock, which all processes of a machine share.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import json

@@ -3,8 +3,6 @@
 It is based on the property tests, and needs the test dependencies.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 
 from ringcast.discovery.member import View

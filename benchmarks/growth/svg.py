@@ -1,7 +1,5 @@
 """Draws line charts as SVG, for light and dark pages."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from html import escape

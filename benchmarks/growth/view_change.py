@@ -6,8 +6,6 @@ voter's report. The voter's part is timed in processor time: decoding, the proto
 answers. Sockets and TLS are left out; they cost the same for each message at any size.
 """
 
-from __future__ import annotations
-
 import gc
 import random
 import time

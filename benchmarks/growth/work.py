@@ -8,8 +8,6 @@ Garbage collections are left out of the iterations, and the longest is printed a
 cannot see work inside C. The exit code is 1 if a curve bends.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import gc

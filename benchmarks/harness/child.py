@@ -1,7 +1,5 @@
 """Starts a benchmark's server process, which prints its address and exits with its parent."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """Compares ringcast with an alternative. A relative speed above 1 always means that ringcast is faster."""
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from statistics import median
 from time import perf_counter

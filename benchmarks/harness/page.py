@@ -1,7 +1,5 @@
 """Implements ``--page``: each command replaces its own section of a Markdown file of results."""
 
-from __future__ import annotations
-
 import shlex
 import textwrap
 from pathlib import Path

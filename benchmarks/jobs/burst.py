@@ -1,7 +1,5 @@
 """The job that all systems run, and its two measurements. This module also runs in the peers' environments."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import sys

@@ -8,8 +8,6 @@ Missing peers are installed first, and run only in a network namespace that has 
 is 1 if a case fails, and does not depend on the goals.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Holds jobs back until a long queue is complete, and then times a part of it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

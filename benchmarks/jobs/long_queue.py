@@ -1,7 +1,5 @@
 """One node, with an actor for each job. The jobs are enqueued by ``ringcast_send``, in one statement."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 

@@ -7,8 +7,6 @@ commit until all results are stored. CPU time includes the server's, and that of
 Both keep their connections, and get an ``ANALYZE`` before the commit. ``db_worker`` polls every 50 ms and is quiet.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import subprocess

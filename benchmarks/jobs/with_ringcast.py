@@ -1,7 +1,5 @@
 """One node. A burst of jobs is sent in one transaction, and a burst of a `Queue` consists of concurrent puts."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 import uuid

@@ -5,8 +5,6 @@ uses the same pool 20 times a second. Each backlog gets a process and a database
 first row until it is done or the window is over. Actors leave memory after one idle second, so the peak excludes them.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import json

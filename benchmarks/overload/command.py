@@ -1,7 +1,5 @@
 """Measure a node that has too much work: ``python -m benchmarks overload [PART] [ARGUMENTS]``."""
 
-from __future__ import annotations
-
 import importlib
 
 PARTS = {

@@ -11,8 +11,6 @@ does not allow for that, so 1.00 is out of reach there. The "plain" rows have no
 only the rules of overload. Exits with 1 if a goal is missed.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import random

@@ -6,8 +6,6 @@ process sends requests at random times to two routes, over open connections, wha
 a durable actor that is not in memory. A latency runs from the sending of a request to the end of its response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import itertools

@@ -1,7 +1,5 @@
 """The kinds of background work in `host`. Each load prepares its items, yields, and then starts the work."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import time

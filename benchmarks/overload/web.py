@@ -13,8 +13,6 @@ so with ``--connections 0`` requests also wait in the kernel, where no timeout o
 * ``plain``: the route itself makes the query and computes, under `asyncio.timeout`.
 """
 
-from __future__ import annotations
-
 import argparse
 import asyncio
 import os

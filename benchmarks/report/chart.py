@@ -1,7 +1,5 @@
 """Draws relative speeds as a bar chart in SVG."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from html import escape

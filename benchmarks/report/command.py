@@ -5,8 +5,6 @@ table runs in a network namespace that has only a loopback interface, and is wri
 that fails stays unchanged, the others are still measured, and the exit code is 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import inspect
 import os

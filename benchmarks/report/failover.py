@@ -1,7 +1,5 @@
 """The table of failover times. Each trial has a new cluster of real processes, whose oldest node fails."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Derives the README's table and the chart from the tables of the benchmarks page."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

@@ -5,8 +5,6 @@ actor runs in another process, except for the local call and `own_node()`. The g
 Its caller sends prepared JSON on one connection, and does not parse the response.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import http.client

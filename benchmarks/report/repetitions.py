@@ -3,8 +3,6 @@
 Rounds within one process agree far better than two processes do, so the README's tables are measured several times.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 

@@ -1,7 +1,5 @@
 """The tables whose systems run in separate processes, and take turns in short rounds."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path

@@ -1,7 +1,5 @@
 """WebSocket clients that only count what they receive, so that they take little of the machine."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import cast
 

@@ -3,8 +3,6 @@
 Three real nodes share this process, and talk over the loopback. The CPU time is that of all three.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -4,8 +4,6 @@ A socket says a line of 100 bytes, and every socket of its room gets it. The soc
 workers. The systems run one after another, each with new workers and new servers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import resource

@@ -1,7 +1,5 @@
 """Runs one system's application in two uvicorn processes on the loopback, and reads their CPU time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ that have changed, and a hash of the resulting view. A member installs the view 
 amendment cannot give it another view than the decided one. Otherwise it fetches the whole view.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

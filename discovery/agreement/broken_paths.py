@@ -18,8 +18,6 @@ Only one member is chosen at a time, because its removal may mend other paths.
 The removal is an ordinary view change, which waits for the member's lease. `EntryCheck` then keeps the node out.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import Counter
 from dataclasses import dataclass

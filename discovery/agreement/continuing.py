@@ -11,8 +11,6 @@ References:
     discovery/README.md, "Continuing without a majority".
 """
 
-from __future__ import annotations
-
 from ..features import CONTINUES
 from ..member import Member, View
 

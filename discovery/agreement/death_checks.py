@@ -5,8 +5,6 @@ to the accused member, it probes the member at once, and objects if a reply arri
 held here until the reply or the timeout.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..member import Identity

@@ -21,8 +21,6 @@ References:
     docs/internals/agreement.md, "Proof of death".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..member import Identity, Member

@@ -17,8 +17,6 @@ Each process probes the other for as long as it replies. The reply is an `Exchan
 generation, if the process has one.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..messages.agreement import Meet

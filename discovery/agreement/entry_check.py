@@ -24,8 +24,6 @@ lasts.
 The check decides only when the node asks for a view, and with which record. Safety does not depend on it.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Iterable
 

@@ -7,8 +7,6 @@ A node keeps its vote for two windows, and a candidate counts a vote for only on
 candidates both count a majority, even if the cluster starts during a network partition.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..messages.agreement import Seeking

@@ -18,8 +18,6 @@ References:
     discovery/README.md, "The cluster's row".
 """
 
-from __future__ import annotations
-
 from ..member import View, once_per_view
 from ..storage.cluster_row import ClusterRowContents, has_store, is_decided_by_store
 from .quorum import voters_of

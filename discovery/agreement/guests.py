@@ -14,8 +14,6 @@ References:
     discovery/README.md, "The cluster's row".
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from ..features import DECIDER, ROW, WITHOUT_STORE

@@ -7,8 +7,6 @@ Until then the refused process is sent the member's address, so that it can chec
 member keeps sending, there are certainly two processes. The refused one then gets an `Unfit` message.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..member import Identity, Member

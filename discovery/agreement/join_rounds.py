@@ -5,8 +5,6 @@ as soon as there is news, so that a cluster forms quickly. In a *crowd* of more 
 requests that slow nodes never form a cluster. There, and on a node that is short of CPU time, rounds are rarer.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Collection
 

@@ -12,8 +12,6 @@ References:
     docs/internals/agreement.md, "Joining and merging".
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 __all__ = ["KnownCluster"]

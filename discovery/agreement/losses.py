@@ -4,8 +4,6 @@ A loss is silent here, as when the power or the network fails, so more than half
 defines the three kinds of failure domain.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Literal

@@ -7,8 +7,6 @@ A recent message from a member overrides SWIM's claim that it is dead. Otherwise
 partition would propose to remove every member that it could not reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ References:
     docs/internals/agreement.md, "Joining and merging".
 """
 
-from __future__ import annotations
-
 import enum
 
 from ..member import View

@@ -17,8 +17,6 @@ References:
     docs/internals/agreement.md, "Views".
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
 

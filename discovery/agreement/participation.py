@@ -8,8 +8,6 @@ The node's *phase* says how close it is to leaving. Several events compete to en
 them. `Agreement` looks at the phase after each event, and then starts a new incarnation or lets the process exit.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

@@ -7,8 +7,6 @@ References:
     discovery/README.md, "Broken paths".
 """
 
-from __future__ import annotations
-
 from ..member import Identity
 from ..messages.agreement import Unreached
 from ..messages.claims import MemberClaim

@@ -18,8 +18,6 @@ This node may be the starved one, so time alone proves nothing: a try must have 
 for which this node had no socket proves nothing either.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection
 from dataclasses import dataclass

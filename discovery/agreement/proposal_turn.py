@@ -7,8 +7,6 @@ References:
     docs/internals/agreement.md, "Views".
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

@@ -14,8 +14,6 @@ References:
     docs/internals/agreement.md, "Views".
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace

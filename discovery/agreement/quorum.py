@@ -23,8 +23,6 @@ References:
     docs/internals/agreement.md, "Views".
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from ringcast.legacy.stored_views import voters_by_seniority

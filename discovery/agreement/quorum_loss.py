@@ -8,8 +8,6 @@ References:
     discovery/README.md, "Unusual situations".
 """
 
-from __future__ import annotations
-
 from ..member import Identity, Member, View
 from ..messages.claims import MemberClaim
 from ..profile import Profile

@@ -7,8 +7,6 @@
 Their senders repeat both, so dropping them would be safe. Keeping them until the store answers saves that delay.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..messages.agreement import Accept, Apply, Unfit

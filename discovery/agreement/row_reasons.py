@@ -5,8 +5,6 @@ is *live* while its members keep rewriting it, and *foreign* if it was written w
 *The store decides* if all members have ``split_brain="store"``: a node may then take over a row that stays unchanged.
 """
 
-from __future__ import annotations
-
 from ..member import Member
 from ..storage.cluster_row import ClusterRowContents, is_decided_by_store
 from ..transport.address import is_loopback, split_address

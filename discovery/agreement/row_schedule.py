@@ -8,8 +8,6 @@ The row's *nonce* is a random text that changes with each write by a member, so 
 The write by which a joining node adds itself to the row's *guests* keeps the nonce.
 """
 
-from __future__ import annotations
-
 import enum
 import random
 from dataclasses import dataclass, replace

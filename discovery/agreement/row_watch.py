@@ -14,8 +14,6 @@ References:
     discovery/README.md, "The cluster's row".
 """
 
-from __future__ import annotations
-
 from ..member import View
 from ..storage.cluster_row import ClusterRowContents
 

@@ -20,8 +20,6 @@ References:
     discovery/README.md, "The cluster's row".
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

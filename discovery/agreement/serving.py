@@ -15,8 +15,6 @@ view is *guarded*, unless it has too few voters with a store.
 The effect `LeaseUntil` passes the resulting time to the gate that each turn of an actor goes through.
 """
 
-from __future__ import annotations
-
 from ..messages.effects import Effect, LeaseUntil
 from ..profile import Profile
 from ..storage.cluster_row import is_decided_by_store

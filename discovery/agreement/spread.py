@@ -20,8 +20,6 @@ References:
     docs/internals/agreement.md, "Voters".
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import accumulate

@@ -7,8 +7,6 @@ If the store is down for everybody, that would only restart actors in vain. So t
 they serve. T stands for ``takeover_after``.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..messages.agreement import Meet, Seeking

@@ -11,8 +11,6 @@ References:
     discovery/README.md, "Unusual situations".
 """
 
-from __future__ import annotations
-
 from ..features import CALLER, PATHS, ROLE, Paths
 from ..member import Member, View
 from ..messages.agreement import Apply, Seeking

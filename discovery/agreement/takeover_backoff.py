@@ -9,8 +9,6 @@ takes over then has the same work and the same fate, and so on for ever. Two sig
 A node on time that has seen no such loss takes the row as soon as it is stale. Waiting longer is always safe.
 """
 
-from __future__ import annotations
-
 from ..pace import MembershipPace
 from ..storage.cluster_row import ClusterRowContents
 

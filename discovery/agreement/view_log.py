@@ -8,8 +8,6 @@ Two different views with the same number are a *fork*, which breaks the protocol
 record that was rolled back or copied, or a false proof of death. The log detects forks by comparing views.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from hashlib import blake2b
 from weakref import WeakKeyDictionary

@@ -4,8 +4,6 @@ A view travels whole in `Decided`, or in `Amended` as an *amendment*: its differ
 (`amendments.py`). That is much smaller, but only of use to a member that has the view before.
 """
 
-from __future__ import annotations
-
 from ..member import View
 from ..messages.agreement import Amended, Decided, Fetch, Meet
 from ..messages.claims import MemberClaim

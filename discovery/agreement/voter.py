@@ -18,8 +18,6 @@ References:
     docs/internals/agreement.md, "Leases".
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from dataclasses import dataclass
 

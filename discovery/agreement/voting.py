@@ -5,8 +5,6 @@ Invariants:
     * An incarnation that is reachable and answers a probe is never treated as dead.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable
 

@@ -5,8 +5,6 @@ expected number of nodes. Only an operator can know whether missing nodes are la
 explanation names them and says what to do in either case.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 

@@ -12,8 +12,6 @@ References:
     Das, Gupta, Motivala. "SWIM". DSN 2002, section 4.2 (the order of claims).
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 

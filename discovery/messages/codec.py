@@ -6,8 +6,6 @@ belong to another cluster by the time a datagram arrives. Every field's type and
 allocated for a declared length that exceeds the data.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from hashlib import blake2b

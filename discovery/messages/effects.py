@@ -1,7 +1,5 @@
 """Effects: actions that the protocol's state machines return, and that the driver carries out."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..member import Event, Member, View

@@ -3,8 +3,6 @@
 Each checks a value's type and size. Invalid values raise `ValueError`, which `codec.py` turns into a rejection.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 from typing import cast
 

@@ -4,8 +4,6 @@
 number on the wire, so only ever append new types.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, fields
 from hashlib import blake2b

@@ -4,8 +4,6 @@ An `MembershipPacket` names the sender and piggybacks claims about other nodes. 
 other messages use TCP only, where the connection authenticates the sender.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..partitions.handoff import Drained, DrainedSeen

@@ -10,8 +10,6 @@ Skipping can also check the depth. The decoder's stack holds `LEVELS` levels, so
 passes only if its own depth is at most ``LEVELS - n``.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, cast
 
 import msgpack

@@ -4,8 +4,6 @@ A view travels whole in ballots and to newcomers, so it must fit into one frame.
 that its node hosts, which makes a view grow with the number of nodes times the size of the application.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import cast
 from weakref import WeakKeyDictionary

@@ -20,8 +20,6 @@ References:
     docs/internals/agreement.md, "Hand-off".
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ beside one that has run for much longer, such as a notebook: the service's first
 Like all placement this is a function of the view, and a change of it is an ordinary hand-off.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 from ..features import HOLDS, RELEASE, SERVES, feature_list, listed_value

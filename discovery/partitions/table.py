@@ -18,8 +18,6 @@ In any interleaving, at least one thread sees the other's write. No activation s
 the membership thread has seen it empty, it stays empty until its state changes.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterator
 

@@ -12,8 +12,6 @@ The first two rules do not ask which code is newer, so they hold in a rollback t
 function of the view, and a change of it is an ordinary hand-off.
 """
 
-from __future__ import annotations
-
 import base64
 import zlib
 from collections.abc import Iterable, Mapping

@@ -3,8 +3,6 @@
 Weights travel and are compared as whole hundredths, so that all platforms compute the same owners.
 """
 
-from __future__ import annotations
-
 from ..features import WEIGHT, listed_value
 from ..member import Member, View, once_per_view
 

@@ -12,8 +12,6 @@ A shared address is reported for as long as it lasts, the others once. Reports a
 the network can announce addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from functools import lru_cache

@@ -8,8 +8,6 @@ begins the backoff again, because those that have answered earlier may be foundi
 An answer from the node itself does not count: the address may be a load balancer's, which leads elsewhere next time.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass
 

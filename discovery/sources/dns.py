@@ -4,8 +4,6 @@ Such a Service lists only ready pods, unless it has ``publishNotReadyAddresses: 
 wait for each other before they become ready never find each other.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

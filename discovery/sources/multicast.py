@@ -22,7 +22,7 @@ References:
     RFC 6762 (multicast DNS), RFC 6763 (service discovery).
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 import asyncio
 import os

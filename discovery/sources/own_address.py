@@ -7,8 +7,6 @@ A change costs a member its incarnation, so it needs one of two proofs, each of 
   address that each member advertises, so they would have if they could.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 from dataclasses import dataclass, field
 from ipaddress import IPv6Address, ip_address

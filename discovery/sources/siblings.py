@@ -10,8 +10,6 @@ network namespace. Any local user can bind such a name, but an address is only d
 Only Linux has these names. Elsewhere this source finds nobody.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -3,8 +3,6 @@
 A source only supplies addresses; peers are authenticated when they are dialled. Sources run on the membership loop.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Protocol

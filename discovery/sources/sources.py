@@ -1,7 +1,5 @@
 """Starts, updates and stops all discovery sources of one node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Sequence

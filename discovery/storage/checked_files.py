@@ -1,7 +1,5 @@
 """The format of the small files in a data_dir: a 16-byte digest followed by one msgpack array."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from hashlib import blake2b
 from typing import cast

@@ -7,8 +7,6 @@ References:
     discovery/README.md, "The cluster's row".
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 

@@ -7,8 +7,6 @@ sync it, rename it, sync the directory.
 Paths are relative to the node's directory, with ``/`` as the separator.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Protocol

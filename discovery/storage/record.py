@@ -4,8 +4,6 @@ The file is small and always written whole. A corrupt record is an error and is 
 voter that has lost its votes must not vote again under the same id.
 """
 
-from __future__ import annotations
-
 from ..messages.effects import Record
 from ..messages.fields import array_of, number_of
 from ..messages.layouts import BALLOT, VIEW, VOTE, maybe

@@ -10,8 +10,6 @@ reaches the disk anyway, no harm is done: a vote that is stored but not sent is 
 network.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any

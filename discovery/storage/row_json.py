@@ -8,8 +8,6 @@ with the same cluster name, and keeps whoever can write to the store from choosi
 that they do not know.
 """
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 import json

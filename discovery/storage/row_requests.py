@@ -4,8 +4,6 @@ They have a connection of their own, so they wait neither behind saves nor for t
 an overloaded node would look like a dead one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine

@@ -8,8 +8,6 @@ References:
     Das, Gupta, Motivala. "SWIM". DSN 2002, section 4.1.
 """
 
-from __future__ import annotations
-
 import math
 
 from ..messages.claims import MemberClaim

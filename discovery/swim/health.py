@@ -8,8 +8,6 @@ References:
     Dadgar, Phillips, Currey. "Lifeguard". 2017, section 4.1.
 """
 
-from __future__ import annotations
-
 __all__ = ["Health"]
 
 

@@ -7,8 +7,6 @@ References:
     Dadgar, Phillips, Currey. "Lifeguard". 2017, section 4.2.
 """
 
-from __future__ import annotations
-
 import math
 
 from ..profile import Profile

@@ -5,8 +5,6 @@ without brackets, a scheme prefix (``tcp://``), surrounding whitespace, and the 
 Ambiguous input is rejected.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import lru_cache

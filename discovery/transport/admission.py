@@ -14,8 +14,6 @@ At most 4,096 addresses are tracked, and those with a full token bucket are forg
 share one bucket. IPv6 addresses are grouped by their /64 prefix, the least that one host is assigned.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections import Counter
 from collections.abc import Callable, Hashable, Sequence

@@ -4,8 +4,6 @@ Members may advertise host names. Datagrams to a name are dropped until the name
 as packet loss. Resolved names are cached.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable, Coroutine

@@ -9,8 +9,6 @@ TLS handshake would only add to its load. Accepting probes does too, so it gets 
 renewals have been on time for a whole lease.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine
 from typing import Any

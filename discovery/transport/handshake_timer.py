@@ -10,8 +10,6 @@ Received bytes never extend the limit, so a peer gains nothing by sending slowly
 it, when the handshake has completed a step.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 

@@ -10,8 +10,6 @@ References:
     tcp(7); ``struct tcp_info`` in linux/tcp.h.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 

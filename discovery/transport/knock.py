@@ -5,8 +5,6 @@ each direction separately. Sealing a knock requires the cluster secret. A knock 
 and never triggers a UDP reply; the node only remembers its token for a while.
 """
 
-from __future__ import annotations
-
 __all__ = ["TOKEN_BYTES", "Knocks", "knock", "knocker", "token_in"]
 
 TOKEN_BYTES = 16

@@ -7,8 +7,6 @@ The number of unauthenticated connections is bounded. At the limit the oldest is
 authenticate quickly. A stalling connection therefore never blocks a new one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

@@ -8,8 +8,6 @@ So members list their other private addresses in the row, and three rules lead a
 * A node that has not joined yet takes the address from which it would reach the row's members.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from collections.abc import Sequence

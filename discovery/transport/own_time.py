@@ -1,7 +1,5 @@
 """A timeout that does not blame the other side for delays of this node's own event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager

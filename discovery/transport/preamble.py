@@ -6,8 +6,6 @@ handler can start TLS on the rest of the stream. The preamble is unauthenticated
 different channel fails (`security.channels`).
 """
 
-from __future__ import annotations
-
 __all__ = ["PREAMBLE_BYTES", "channel_of", "preamble"]
 
 PREAMBLE_BYTES = 8

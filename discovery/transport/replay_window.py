@@ -8,8 +8,6 @@ References:
     RFC 4303 (IPsec ESP), section 3.4.3.
 """
 
-from __future__ import annotations
-
 __all__ = ["WINDOW_SIZE", "ReplayWindow"]
 
 WINDOW_SIZE = 1024

@@ -28,8 +28,6 @@ References:
     NIST SP 800-38D (GCM), section 8.2.1 (deterministic nonces). RFC 5869 (HKDF).
 """
 
-from __future__ import annotations
-
 import enum
 import struct
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Reports failed handshakes, refused joins and oversized frames: logged once per peer, and raised for seeds."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Any

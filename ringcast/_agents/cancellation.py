@@ -4,8 +4,6 @@ The clients that are built on anyio lose a cancellation that comes just as they 
 the end of its answer, and a Stop would wait for that.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 

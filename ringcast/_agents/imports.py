@@ -1,7 +1,5 @@
 """Explains why an adapter cannot import its agent library, and warns if the library's private names have changed."""
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Mapping, Sequence
 from importlib import metadata

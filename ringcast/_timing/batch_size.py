@@ -4,8 +4,6 @@ A fixed number would not do, because a piece may cost microseconds or millisecon
 the next.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from typing import Final
 

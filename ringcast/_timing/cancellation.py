@@ -4,8 +4,6 @@ An application's store, handler or callback may swallow a cancellation. A loop a
 cancelled it would wait forever.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any

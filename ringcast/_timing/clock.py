@@ -9,8 +9,6 @@ durations: like the loop's timers, it stands still during sleep. Times that the 
 reminders, use `time.time`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The pauses between attempts at something that keeps failing."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from random import Random
 

@@ -3,8 +3,6 @@
 A node's watchdog measures the delays. They are found through the running loop, because a store does not know its node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections import deque

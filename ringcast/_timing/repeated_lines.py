@@ -4,8 +4,6 @@ The first few lines of a kind are written. After that, one is written each minut
 latest, with the number of those that were left out before it. A minute without any makes the next ones news again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Hashable

@@ -4,8 +4,6 @@ A web request takes ten or more iterations of the loop. If background work ran i
 many slices of it. So a slice is followed by a *pause* of several iterations, which cost little if they are empty.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context

@@ -1,7 +1,5 @@
 """The setting ``RINGCAST_CARRY``. It names the carried variables for a web process, which has no node to ask."""
 
-from __future__ import annotations
-
 import functools
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Turns Django's default database into the address of a store."""
 
-from __future__ import annotations
-
 import os
 import sys
 from urllib.parse import quote, urlencode

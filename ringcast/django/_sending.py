@@ -1,7 +1,5 @@
 """`send`: inserts a job on Django's connection. Unlike a client, it needs no secret and no address of a node."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Sequence

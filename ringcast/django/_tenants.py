@@ -3,8 +3,6 @@
 That library remembers the schema in Django's connection object, which outlives even the closing of its connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator
 from typing import Any

@@ -5,8 +5,6 @@ that, so this module relies on the names of modules, functions and local variabl
 version changes them, a task counts as waiting for something outside, and its run stays in memory.
 """
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Container, Iterable, Iterator

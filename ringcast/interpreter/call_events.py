@@ -1,7 +1,5 @@
 """Reports the calls of one thread for a while, through `sys.setprofile`."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Generator, Iterable

@@ -1,7 +1,5 @@
 """Reads the names and constants of compiled code, without looking at its instructions."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import zlib

@@ -10,8 +10,6 @@ References:
     Python documentation, "Extending asyncio": `_enter_task` and `_leave_task`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import asyncio.tasks
 from collections.abc import Callable

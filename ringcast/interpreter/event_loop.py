@@ -1,7 +1,5 @@
 """The private names of asyncio's loop, handles and locks, and the patches that ringcast puts on them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -8,8 +8,6 @@ Thresholds that the application has set, before or after the start, are never ch
 makes full collections rarer still, but no shorter, and keeps the application's old reference cycles until the next one.
 """
 
-from __future__ import annotations
-
 import gc
 from collections.abc import Callable, Generator
 from contextlib import contextmanager

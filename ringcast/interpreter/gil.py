@@ -1,7 +1,5 @@
 """Tells whether threads run in parallel, as they can on free-threaded Python."""
 
-from __future__ import annotations
-
 import sys
 from typing import Final
 

@@ -4,8 +4,6 @@ An entry in `sys.meta_path` sees only the beginning, and a wrapper would add a f
 `sys.monitoring` watches the one function of `importlib` that runs a module's code. Other code pays nothing for that.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Each function is cautious about an instruction that it does not know.
 """
 
-from __future__ import annotations
-
 import dis
 import functools
 import sys

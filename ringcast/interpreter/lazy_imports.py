@@ -3,8 +3,6 @@
 Python replaces a placeholder when code uses the global. Code that reads a module's dict gets the placeholder itself.
 """
 
-from __future__ import annotations
-
 import gc
 import sys
 import types

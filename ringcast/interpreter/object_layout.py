@@ -1,7 +1,5 @@
 """Tells where the instances of a class hold their data: in a ``__dict__``, in slots, or out of Python's sight."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 

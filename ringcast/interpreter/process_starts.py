@@ -1,7 +1,5 @@
 """Changes what `multiprocessing` sends to a process that it starts with ``spawn`` or ``forkserver``."""
 
-from __future__ import annotations
-
 import multiprocessing.reduction
 import multiprocessing.spawn
 from collections.abc import Callable

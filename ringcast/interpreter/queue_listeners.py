@@ -1,7 +1,5 @@
 """Finds the `QueueListener` behind a queue of log records. Only its thread knows of it, under a private name."""
 
-from __future__ import annotations
-
 import threading
 from logging.handlers import QueueListener
 

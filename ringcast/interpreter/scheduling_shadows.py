@@ -3,8 +3,6 @@
 This relies on tasks and futures looking up `call_soon` on the loop object each time, also those that are written in C.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextvars import Context

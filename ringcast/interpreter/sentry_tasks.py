@@ -6,8 +6,6 @@ coroutine alone. So its factory is called with a loop that never runs anything, 
 that it returns.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from typing import Any, cast

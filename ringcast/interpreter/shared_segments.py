@@ -7,8 +7,6 @@ The tracker would also unlink each segment that the process has only attached to
 It cannot tell the two kinds apart, so an audit hook watches the constructor of `SharedMemory`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

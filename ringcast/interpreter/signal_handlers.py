@@ -5,8 +5,6 @@ Both functions convert a handler that equals a member of `signal.Handlers` to th
 as the default action. Their counterparts in `_signal` convert nothing, and take only a plain `int` for an action.
 """
 
-from __future__ import annotations
-
 import importlib
 import signal
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The private names that ringcast uses in `dataclasses`, `enum`, `ssl` and `traceback`."""
 
-from __future__ import annotations
-
 import dataclasses
 import sys
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """What asyncio knows about a task or a coroutine, but has no public way to tell."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from typing import Any

@@ -8,8 +8,6 @@ Afterwards a thread's context cannot be told from a job's, and Python has no hoo
 wrapped, only on these interpreters. The wrapper is never removed, because another library may have wrapped it in turn.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 import threading

@@ -4,8 +4,6 @@ An application's errors are raised at a few places, again and again. For each fr
 and parses the line, which takes longer than a whole local call.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import traceback

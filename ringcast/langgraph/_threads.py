@@ -1,7 +1,5 @@
 """Checks and repairs the thread of a graph before `ringcast.langgraph.invoke` continues it."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 from langchain_core.messages import AIMessage, RemoveMessage, ToolMessage, convert_to_messages

@@ -8,8 +8,6 @@ A node's function may call a graph that cannot be reached from the outer one. So
 ``ToolNode``. It has no effect outside `separate_tool_calls`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

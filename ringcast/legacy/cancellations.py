@@ -5,8 +5,6 @@ task. Release 0.5 added ``force``, and did not stop retry loops. Those up to 0.1
 a task's steps work again once it had got the exception. Later ones store a fifth.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

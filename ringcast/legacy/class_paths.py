@@ -1,7 +1,5 @@
 """The names that earlier releases gave to ringcast's classes and functions. Pickles and stored data use them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 _STORE_CLASSES = ("Claim", "Claimed", "Outcome", "PromptStore", "Reply", "Store", "Told", "Write", "Written")

@@ -3,8 +3,6 @@
 The error for such a file gives the command: ``python -m ringcast.legacy.convert_file [--token] FILE``.
 """
 
-from __future__ import annotations
-
 import stat
 from pathlib import Path
 

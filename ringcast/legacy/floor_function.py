@@ -4,8 +4,6 @@ That function takes the rows that a dump loads for claims, and finds its tables 
 whole dump creates the trigger last, and loses nothing. One that is loaded as schema and then data silently loses rows.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import asyncpg

@@ -10,8 +10,6 @@ Since 0.2, the string ``"Currency.EUR"`` is also a key of its own, whose row has
 the two apart, so `RowMarks` records which of them has used it first, and the row then stays with that key.
 """
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import sys

@@ -3,8 +3,6 @@
 Another process packs equal sets differently, so its retry does not match that digest. A live run still has its call.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

@@ -3,8 +3,6 @@
 They stand on the ``search_path``, where 0.11 looked for the store after a rollback. Nothing uses them any more.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 _TABLES = "ringcast_state", "ringcast_reply", "ringcast_store", "ringcast_item"

@@ -5,8 +5,6 @@ that key stay valid. Releases 0.2 to 0.11 also read UTF-16 and UTF-32, and ignor
 Such a file is now refused, and `convert_file` rewrites it.
 """
 
-from __future__ import annotations
-
 import base64
 import codecs
 import re

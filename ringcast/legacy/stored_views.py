@@ -4,8 +4,6 @@ After all nodes were stopped and upgraded, they decide the next view with the vo
 the voters of the old rule, so that rule holds for as long as a view lists an old, dead member.
 """
 
-from __future__ import annotations
-
 from ringcast.discovery.features import CALLER, MACHINE, ROLE
 from ringcast.discovery.member import Member, View
 

@@ -1,7 +1,5 @@
 """Releases up to 0.10 took the ``~`` of a ``data_dir`` literally, and 0.11 went on using such a folder."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from pathlib import Path

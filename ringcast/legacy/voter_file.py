@@ -4,8 +4,6 @@ Releases 0.4 to 0.11 keep the record in ``votes``, and only the incarnation in `
 a higher incarnation, a release before 0.4 has run last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ringcast.discovery.messages.effects import Record

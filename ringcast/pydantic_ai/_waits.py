@@ -4,8 +4,6 @@ Each wait is an actor, whose key is the token. The agent's run waits for a workf
 so leaves memory. `ringcast.pydantic_ai` exports the public functions.
 """
 
-from __future__ import annotations
-
 import hashlib
 import inspect
 import secrets

@@ -49,8 +49,6 @@ contacts no node, and is not recorded.
 the event loop, so use a local file or a `QueueHandler`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import logging

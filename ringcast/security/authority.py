@@ -8,8 +8,6 @@ References:
     RFC 8410 (Ed25519 in X.509), RFC 5280 (the profile).
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta

@@ -4,8 +4,6 @@ The first eight bytes of a connection name a channel in plaintext, which selects
 then negotiate that channel's ALPN name, so an attacker cannot redirect a connection to another channel.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

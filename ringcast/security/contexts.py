@@ -4,8 +4,6 @@ Sessions are never resumed, so every connection authenticates again. Host names 
 certificate identifies a node, and `Trust.peer` checks that URI.
 """
 
-from __future__ import annotations
-
 import ssl
 
 from ringcast.system.private import temporary_file

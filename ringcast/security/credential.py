@@ -13,8 +13,6 @@ During a key rotation there are two CAs, and credential files are not updated wh
   until a member reports the drop (`Trust.drop_retired_keys`).
 """
 
-from __future__ import annotations
-
 import base64
 import re
 import ssl

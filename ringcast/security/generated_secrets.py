@@ -5,8 +5,6 @@ checkouts on one machine stay apart. One that names its cluster, or a store on a
 instead, with which a service meets its next release in another folder.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -9,8 +9,6 @@ An optional extension limits the holder's calls to a list of ``Class.method`` pa
 extension, the holder may do everything that its role permits.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

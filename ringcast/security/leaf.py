@@ -1,7 +1,5 @@
 """`Leaf`: an end-entity certificate with its private key, as issued by `authority`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

@@ -7,8 +7,6 @@
 Each origin produces an immutable `Material`, which is replaced when a file changes or renewal is due.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass

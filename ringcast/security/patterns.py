@@ -6,8 +6,6 @@ class named ``Shop.Admin``. A pattern may use the class's full wire name or its 
 A prefix in lower case is no class: ``shop.*`` also allows the classes that were given names such as ``shop.Cart``.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from fnmatch import fnmatchcase

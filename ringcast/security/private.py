@@ -1,7 +1,5 @@
 """Reads and writes files that only their owner may access, and locates the user's data folder."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

@@ -4,8 +4,6 @@ Addresses lose their user, password and query. Paths are shown, but users and to
 its path. So a value that looks like a key, a certificate or random text is replaced by a description.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A process's initial environment stays visible for its whole life, even after it 
 restricted to the current user. Where possible the file is in memory, so it disappears even if this process is killed.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from pathlib import Path
 

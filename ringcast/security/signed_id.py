@@ -8,8 +8,6 @@ alone shows which members hold the secret.
 With an external CA all names are assigned, so ids reveal nothing, unless the certificate has the name ``*``.
 """
 
-from __future__ import annotations
-
 import re
 
 __all__ = ["is_own_id"]

@@ -7,8 +7,6 @@ All received data stays readable after the connection ends. Further reads return
 Otherwise they raise `ConnectionResetError`, because data may be missing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

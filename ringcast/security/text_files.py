@@ -4,8 +4,6 @@ A byte order mark, the kind of line ends and blanks around a line change nothing
 because it would pass for a binary key, and so silently be another secret.
 """
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

@@ -20,8 +20,6 @@ References:
     RFC 8446, "TLS 1.3", section 6.1: closure alerts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

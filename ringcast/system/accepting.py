@@ -8,8 +8,6 @@ References:
     uvicorn, issue 2668. Apache HTTP Server, "Performance Tuning": accept serialization.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator
 from contextlib import contextmanager

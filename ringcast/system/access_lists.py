@@ -1,7 +1,5 @@
 """Windows' access lists, which say who may use a file there; see `private`."""
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

@@ -1,7 +1,5 @@
 """The clocks of the system, from a private instance of the built-in `time` module; see `ringcast._timing.clock`."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Ends a process that hangs, as far as possible in Python's own way."""
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import faulthandler

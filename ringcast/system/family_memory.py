@@ -5,8 +5,6 @@ when a cheap upper bound makes that necessary: a process can gain memory only by
 a shared page. All sizes are in bytes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

@@ -1,7 +1,5 @@
 """Opens, reads, writes, syncs and replaces files, where the systems differ in how."""
 
-from __future__ import annotations
-
 import contextlib
 import mmap
 import os

@@ -4,8 +4,6 @@ A fork has none of the other threads, and shares all open files with its sibling
 in each fork, which gives it its own position and locks. A socket, a pipe or a database cannot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import fcntl
 import os

@@ -14,8 +14,6 @@ References:
     inherited by a child"; Python closes its object there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -5,8 +5,6 @@ the GIL, the rest of the check would follow only after the stall. It would have 
 take the stall for a suspension of the process. Among busy threads, it would also queue for the GIL after each call.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The cores and the memory that this process may use, and how often it reaches its CPU limit."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import itertools

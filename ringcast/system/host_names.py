@@ -4,8 +4,6 @@ Only asyncio's own loops resolve names in that executor. Any other loop keeps it
 libuv, and a simulated loop knows the simulated machines.
 """
 
-from __future__ import annotations
-
 import asyncio
 import ipaddress
 import socket

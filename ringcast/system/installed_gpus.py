@@ -1,7 +1,5 @@
 """Asks the machine which GPUs it has, without initializing CUDA in this process."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

@@ -4,8 +4,6 @@ The lifeline is the process's standard input. On Windows that is a pipe, from wh
 socket. The process has a group of its own, so Ctrl-C reaches only the supervisor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

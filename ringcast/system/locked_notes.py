@@ -8,8 +8,6 @@ by age. If it is removed all the same, those who have read it before still have 
 the folder's *index*, and on Linux find the file among those that processes have open.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

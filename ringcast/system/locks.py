@@ -3,8 +3,6 @@
 Windows' locks do forbid that, so each is taken there on a byte far beyond the file's content.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Generator

@@ -1,7 +1,5 @@
 """Names the machine that this process runs on, and the process itself."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import socket

@@ -7,8 +7,6 @@ References:
     fcntl(2), "Open file description locks".
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

@@ -6,8 +6,6 @@ application's code, and `PAUSE` afterwards. The server sends `BEYOND` or `WITHIN
 and repeats a signal in between. The signal's handler takes the message, so each crossing raises only one error.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

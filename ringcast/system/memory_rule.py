@@ -3,8 +3,6 @@
 Beyond the limit, the job is interrupted. It is killed if it goes on growing, or stays there. All sizes are in bytes.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 

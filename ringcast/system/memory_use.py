@@ -4,8 +4,6 @@ The functions that measure read files or call ``ps``, so they belong on a thread
 which the kernel gives up before it kills a process.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -1,7 +1,5 @@
 """`MemoryWatcher`: a server's end of one worker's memory limit on Linux. `memory_guard` describes their messages."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -4,8 +4,6 @@ References:
     Linux manual, proc_pid_mountinfo(5).
 """
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path, PurePosixPath

@@ -7,8 +7,6 @@ Each call gets a new thread, which costs little beside a disk sync or a DNS quer
 disk write, and there is no pool to shut down, or to repair after a fork.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable

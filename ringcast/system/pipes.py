@@ -1,7 +1,5 @@
 """Reads the pipes from a worker on an event loop. No loop can watch them on Windows, so there a timer does."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import select

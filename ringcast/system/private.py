@@ -1,7 +1,5 @@
 """Files that only their owner may use, by their mode on Unix and by their access list on Windows."""
 
-from __future__ import annotations
-
 import os
 import stat
 import sys

@@ -1,7 +1,5 @@
 """Finds and ends the processes that a worker has started, on Unix."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -1,7 +1,5 @@
 """The files and folders through which a process shares memory with its workers."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

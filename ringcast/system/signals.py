@@ -1,7 +1,5 @@
 """The signals that ask a process to stop. Windows has them for Ctrl-C and Ctrl-Break, and within a process."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import signal

@@ -15,8 +15,6 @@ its own and be killed. The signal is neither ignored nor blocked, because subpro
 no such signal.
 """
 
-from __future__ import annotations
-
 import contextlib
 import faulthandler
 import math

@@ -5,8 +5,6 @@ a wrapper that the code has put around their buffer closes that whenever it is c
 after the call: a replacement, and the closing of a descriptor.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -1,7 +1,5 @@
 """The keyboard and the standard streams."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import io

@@ -3,8 +3,6 @@
 Nothing of Windows is loaded before its first use, so tests on any system can import ringcast as Windows does.
 """
 
-from __future__ import annotations
-
 import sys
 
 if sys.platform == "win32":

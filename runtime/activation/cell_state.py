@@ -6,8 +6,6 @@ A cell runs at most one *exclusive* turn at a time. It is described by `current`
 A node may hold millions of cells, so each collection is None until it is first needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Iterable

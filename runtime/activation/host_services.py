@@ -4,8 +4,6 @@ That is its event loop, log, codec, view and dead letters, its background tasks,
 has no more than this. A node's `Host` adds the activations.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

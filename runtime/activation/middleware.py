@@ -3,7 +3,7 @@
 `Call` and `Proceed` are public, and pickled code names them by this module. So it must not move.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterable

@@ -4,8 +4,6 @@ A hook only watches: a traced call takes the same path as any other. The context
 *trace field* of a message. A *cause* is the tracer's own record of the span that a later turn's span follows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol

@@ -8,8 +8,6 @@ unless it is far ahead of the `latest`.
 A test that replaces `time.time` causes no jump, and moves all these times.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reports stored values, arguments and results that do not fit the types which the code declares for them."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import inspect

@@ -1,7 +1,5 @@
 """Describes an exception of the application's code as a problem, so that those from the same line share a group."""
 
-from __future__ import annotations
-
 from ringcast.errors import RingcastError
 from ringcast.interpreter.code_objects import file_of
 from ringcast.interpreter.frames import lines_passed_by

@@ -1,7 +1,5 @@
 """Compares the stored index entries of each row with those that the imported code computes for its state."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 

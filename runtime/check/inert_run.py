@@ -5,8 +5,6 @@ wait ends. What the engine records stays in memory, and a new outcome of a step 
 handler never gets one. The base classes document each member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import sys

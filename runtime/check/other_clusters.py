@@ -1,7 +1,5 @@
 """Finds the classes whose rows another cluster uses, so that the store would refuse this node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Protocol

@@ -1,7 +1,5 @@
 """Compares a stored reminder or message with the handler that it would be delivered to. Nothing is called."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from ...actors.actor import actor_type

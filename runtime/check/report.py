@@ -1,7 +1,5 @@
 """The result of a check, grouped by class and cause. Its size does not grow with the store. No I/O and no clock."""
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import Counter

@@ -5,8 +5,6 @@ sorts them in bounded memory. It also keeps the transaction on the real store sh
 SQLite deletes the file, even if the process is killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sqlite3
 import zlib

@@ -1,7 +1,5 @@
 """Finds the way to read a node's store without opening it as a node does, which would create tables and register."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError

@@ -4,8 +4,6 @@ A backup is ASCII text: a header, one line of JSON for each checkpoint, and the 
 keep their stored form, in base64, so neither a backup nor a restore needs the application's classes.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import json

@@ -4,8 +4,6 @@ A member announces that it is a holder, but a limited node could lie about that.
 taken from it, before its link has shown a certificate without limits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 An entry does not say which entry it continues. So only the writer's node knows what the writer has seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 A write has no time limit of its own, because a slow disk may still finish it. Only the actor's caller gives up.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ what the node took. If the code has set an option to something else, the command
 ``--dns`` add to the code's discovery.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Generator, Mapping

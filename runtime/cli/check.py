@@ -1,7 +1,5 @@
 """`ringcast check`: says whether the imported code can continue from what is stored. It talks to no node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """`ringcast dashboard`: serves the dashboard of a cluster, which it queries like the other commands."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import threading

@@ -1,7 +1,5 @@
 """`ringcast doctor`: runs the connectivity checks and prints their findings."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """`ringcast drain` and `ringcast dissolve`: commands that change a running node's membership."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from time import monotonic

@@ -4,8 +4,6 @@ Click reads option defaults directly from the environment, but must see the same
 values are written back. Empty variables and ``RINGCAST_SECRET`` are removed.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import cast

@@ -4,8 +4,6 @@ The network checks are in `network_interfaces`, `announcements` and `probes`. `f
 functions interpret the results.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import enum

@@ -1,7 +1,5 @@
 """`ringcast gateway`: serves actors over HTTP, as a member that hosts nothing or as a client."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -4,8 +4,6 @@ The member list comes from a node that the user names, or from nodes discovered 
 queried concurrently, each with its own timeout, so a hung member does not block the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import ssl

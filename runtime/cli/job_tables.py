@@ -1,7 +1,5 @@
 """The tables of `ringcast status` about jobs. Each shows its most important rows, and counts the rest."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """The fields that each command prints with ``--json``. Its help ends with them, and so the reference has them too."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import click

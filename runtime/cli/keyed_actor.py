@@ -1,7 +1,5 @@
 """The ``CLASS KEY`` arguments of commands that name one keyed actor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -8,8 +8,6 @@ The supervisor writes only one, the `Greeting`. Each of the worker's has one of 
     note          what the worker's successor is to know, however the worker ends
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import socket

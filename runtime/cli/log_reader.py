@@ -4,8 +4,6 @@ It asks each member for what follows its last answer, so a reader that stops cos
 member whose clock is off get the times of this machine's clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Collection
 from dataclasses import dataclass

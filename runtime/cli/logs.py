@@ -1,7 +1,5 @@
 """`ringcast logs`: the options and the output. `log_reader` gets the lines."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -4,8 +4,6 @@ Like zeroconf, the test joins the group 224.0.0.251 and sends a query for the ri
 receives the query, including the sender. If the query does not loop back, announcements would not arrive either.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Options and helpers shared by the commands that query a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -1,7 +1,5 @@
 """`ringcast plan`: watches a cluster's load, and predicts the effect of more nodes, fewer nodes or more messages."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import sys

@@ -1,7 +1,5 @@
 """`ringcast queue`: lists a cluster's queues, and shows, retries and deletes their items."""
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """`ringcast restart`: stops one actor and starts it again."""
 
-from __future__ import annotations
-
 import sys
 from time import monotonic
 

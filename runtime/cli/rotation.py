@@ -11,8 +11,6 @@ A step is refused until every live node has applied the previous one, because a 
 that does not answer counts as lagging.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

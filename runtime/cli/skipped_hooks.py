@@ -5,8 +5,6 @@ its keys, the same class would run under other rules here. Providers are no such
 the classes that need it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Generator, Sequence

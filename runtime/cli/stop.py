@@ -1,7 +1,5 @@
 """`ringcast stop`: stops one actor."""
 
-from __future__ import annotations
-
 import sys
 from time import monotonic
 

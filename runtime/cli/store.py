@@ -1,7 +1,5 @@
 """`ringcast store`: creates, backs up, restores, copies and downgrades a store. These commands contact no node."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """The sentences of `ringcast status` and `ringcast doctor` about who decides, and which losses would be survived."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass
 

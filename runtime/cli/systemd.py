@@ -1,7 +1,5 @@
 """Tells systemd that `ringcast up` is ready, alive or stopping, for units with ``Type=notify`` (see sd_notify(3))."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Iterator, MutableMapping

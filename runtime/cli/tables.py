@@ -3,8 +3,6 @@
 Text from nodes is escaped (`logs.printable`) and never interpreted as markup.
 """
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """`ringcast top`: the refresh loop and the keyboard. `top_screen` draws the tables."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import re

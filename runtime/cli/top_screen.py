@@ -1,7 +1,5 @@
 """The tables of `ringcast top`, and which of them is shown in which order."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple, cast
 

@@ -1,7 +1,5 @@
 """`ringcast tree`: the supervision tree, with states and restarts."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

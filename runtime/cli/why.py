@@ -1,7 +1,5 @@
 """`ringcast why`: where an actor is, why there, and what it waits for."""
 
-from __future__ import annotations
-
 import sys
 
 import click

@@ -12,8 +12,6 @@ The supervisor feeds systemd's watchdog only while every worker that is ready do
 Ctrl-C reaches only the supervisor, which signals each worker once. The supervisor signals only its own children.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ A node's `Zeroconf` source also announces, but nodes must not try to connect to 
 authenticated: a node proves its identity later, in the TLS handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Collection, Sequence

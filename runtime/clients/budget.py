@@ -3,8 +3,6 @@
 The totals are updated incrementally: summing a thousand connections for each call would cost more than the call.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Hashable

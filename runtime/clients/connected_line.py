@@ -7,8 +7,6 @@ and handles of shared objects must outlast that. They are therefore made by a cl
 as descriptions: each call makes their equal on the client that is connected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import contextlib

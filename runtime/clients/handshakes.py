@@ -7,8 +7,6 @@ Handshakes that have begun go first, then the newest. In arrival order, an overl
 just before its timeout and complete none.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor

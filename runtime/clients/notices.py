@@ -4,8 +4,6 @@ A report that a broken connection may have lost becomes a dead letter on the nod
 both ends, but never at neither.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Queues as a client uses them: it puts through *endpoints*, built-in actors on a node that exposes the queue."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any, NoReturn
 

@@ -5,8 +5,6 @@ as a call too, so that the gateway can count all of a client's pending work. Its
 becomes a dead letter at the client, or on this node if the client cannot be told; see `notices`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

@@ -4,8 +4,6 @@ A subscription is a stream of batches. Each batch says how far every publisher h
 client can count what it has missed, whichever node serves it next.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import secrets

@@ -11,8 +11,6 @@ The sender reads the plain data back, and refuses a value that does not return e
 first, because it also keeps what the plain data leaves out.
 """
 
-from __future__ import annotations
-
 import copy
 import functools
 import ipaddress

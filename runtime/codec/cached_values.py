@@ -5,8 +5,6 @@ been stored must stay: it may be a random id, or have been assigned, and nothing
 only those are removed that cannot be stored, or that a `read_only` handler has just computed.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable
 from functools import cached_property

@@ -1,7 +1,5 @@
 """Calls a class with the values that a client has sent, and checks what comes out; see `constructors`."""
 
-from __future__ import annotations
-
 import dataclasses
 import inspect
 import weakref

@@ -1,7 +1,5 @@
 """`ClassResolver`: which classes a peer may name in a message, and how they are found."""
 
-from __future__ import annotations
-
 from itertools import chain
 
 from ringcast.errors import CodecError

@@ -3,8 +3,6 @@
 They are enum members, time zones, and short sets of names, of which every pydantic model has one.
 """
 
-from __future__ import annotations
-
 import datetime
 import enum
 import operator

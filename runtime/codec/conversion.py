@@ -5,8 +5,6 @@ annotation does not give. A string becomes the member of a `StrEnum` that equals
 could be the name or the value. Whatever is left as it is, `TypeStamp` refuses.
 """
 
-from __future__ import annotations
-
 import copy
 import enum
 import operator

@@ -7,8 +7,6 @@ each comes with a note of what it referred to when it was decoded (see `reuse`),
 No record is handed out twice in one value, so equal records stay separate objects.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator
 from typing import Any

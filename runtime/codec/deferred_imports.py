@@ -5,8 +5,6 @@ Its caller waits for a thread to import that module, and loads again. Each modul
 the next load imports it as usual, and so reports the usual error.
 """
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

@@ -6,8 +6,6 @@ are first rewritten in a canonical form, without building any value of the appli
 A stored digest may also be that of the packed bytes as they were. So a `Digest` is both, and equals either.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import functools

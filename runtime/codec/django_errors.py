@@ -4,8 +4,6 @@ Each message is an exception that contains itself, so the attribute that lists t
 the text of the whole exception is a Python literal with all messages, and a failure always carries its text.
 """
 
-from __future__ import annotations
-
 import ast
 import sys
 from typing import Any

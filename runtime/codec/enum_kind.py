@@ -3,8 +3,6 @@
 A stored flag also has the names of its bits, which count for more: its members may have been renumbered since.
 """
 
-from __future__ import annotations
-
 import enum
 import operator
 from collections.abc import Callable, Collection, Mapping

@@ -5,8 +5,6 @@ Its built-in base class initializes it from `args`, and its attributes are resto
 is called as that specifies: directly, or through ``from_exception_data`` (pydantic's `ValidationError`).
 """
 
-from __future__ import annotations
-
 import copyreg
 import operator
 from typing import Any, cast

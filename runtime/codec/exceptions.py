@@ -8,8 +8,6 @@ Control-flow exceptions (`CancelledError`, `KeyboardInterrupt`, `SystemExit`, `S
 caller's task or process. As failures they always arrive as `RemoteError`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import reprlib

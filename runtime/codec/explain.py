@@ -5,8 +5,6 @@ descends into the first part that fails on its own, until no part does. This pac
 because it runs only after an error.
 """
 
-from __future__ import annotations
-
 import reprlib
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator

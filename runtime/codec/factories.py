@@ -1,7 +1,5 @@
 """Finds the fields whose default may be another at each load, such as a random token or today's date."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any, get_origin
 

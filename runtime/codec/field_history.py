@@ -15,8 +15,6 @@ The history also stands in for the `TypeStamp` of a value that has no room for o
 has only its digest, and its first versions are the types of a value that has neither.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Hashable
 from typing import TYPE_CHECKING, Any, cast
 

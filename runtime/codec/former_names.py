@@ -4,8 +4,6 @@ A record that lacks a field and has one of its aliases instead was written befor
 as pydantic would take it from JSON. `migrate` still gets the names as they were stored.
 """
 
-from __future__ import annotations
-
 import inspect
 import sys
 import weakref

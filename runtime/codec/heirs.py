@@ -12,8 +12,6 @@ them, so the stamp must agree that the place had no other. It has only a hash of
 beyond the new names and a widening, counts as a sign of several classes.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import inspect
 import sys

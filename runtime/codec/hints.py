@@ -1,7 +1,5 @@
 """The classes that type hints name, also in the fields of records. Clients may send those of exposed handlers."""
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import sys

@@ -8,8 +8,6 @@ msgpack would copy a buffer twice for each extension around it. So it packs only
 for what is to be filled in.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Sequence

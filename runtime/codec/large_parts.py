@@ -3,8 +3,6 @@
 msgpack can check data only after it has copied all of it. For such data, reading the few headers is much quicker.
 """
 
-from __future__ import annotations
-
 BYTES_PER_HEADER = 8 << 10
 """One header is read for each so many bytes. Reading it takes less time than copying them."""
 

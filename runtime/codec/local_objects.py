@@ -1,7 +1,5 @@
 """Objects that have a meaning only in their own process. A copy would be detached from the original."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import io

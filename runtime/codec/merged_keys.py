@@ -3,8 +3,6 @@
 Records that differ only in a field which their class lacks here are equal. As keys, one would replace the other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable
 from typing import Any
 

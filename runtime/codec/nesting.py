@@ -1,7 +1,5 @@
 """Limits on nesting. The sender applies the receiver's limits, so that whatever is packed can be unpacked."""
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import msgpack

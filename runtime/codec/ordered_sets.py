@@ -7,8 +7,6 @@ Numbers and UUIDs have the same hashes in each process. A waiting run may have r
 those, so a set that has only such items keeps it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Iterator
 from copy import deepcopy
 from decimal import Decimal

@@ -3,8 +3,6 @@
 They cannot be stored. A `migrate` that overlooks one therefore fails, instead of turning a record into a dict for good.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Iterable

@@ -10,8 +10,6 @@ version (see `bytecode`). Five kinds of objects get special handling:
 * Actors and `local_objects` are rejected, because a copy would be detached from the original.
 """
 
-from __future__ import annotations
-
 import copyreg
 import functools
 import io

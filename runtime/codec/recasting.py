@@ -5,8 +5,6 @@ that dict among its parts. A named tuple is stored without the names of its fiel
 those from the value's stamp.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from .extensions import Code

@@ -13,8 +13,6 @@ because its fields do not fully describe it. pydantic and msgspec are used only 
 them.
 """
 
-from __future__ import annotations
-
 import weakref
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`register`: types that the application teaches the codec."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

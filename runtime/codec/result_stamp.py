@@ -5,8 +5,6 @@ is then stored as a deque whose maximum length is the digest. A step's result ha
 that the store's `FieldHistory` knows.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 from collections import abc

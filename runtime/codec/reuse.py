@@ -14,8 +14,6 @@ A thread may change a record at any moment. So the note of what a record refers 
 kept with it. Otherwise a change between the two would be in the note and not in the bytes, and would never be packed.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Iterable

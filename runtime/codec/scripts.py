@@ -5,8 +5,6 @@ pickle. A receiver that has the script uses its own class. Any other loads the d
 same name, so values return to the script as instances of the original.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import io

@@ -4,8 +4,6 @@ A message must not change once it is packed, so each buffer is copied at once, u
 a peer on this machine the copies go into one block of shared memory, and are the only ones that are ever made.
 """
 
-from __future__ import annotations
-
 import contextlib
 
 from ringcast.system.blocks import BLOCK_BYTES, BlockPool, BlockWriter

@@ -7,8 +7,6 @@ stand-in has the same name and bases, and is sent on under that name.
 Only a *bare* class, which adds no behaviour to its bases, gets one. Its sender describes it in a *lineage*.
 """
 
-from __future__ import annotations
-
 import copyreg
 import sys
 from typing import Any, cast

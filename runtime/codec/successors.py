@@ -5,8 +5,6 @@ takes another's place if it has the same class, and is reached by the same field
 have no such identity, and inherit nothing.
 """
 
-from __future__ import annotations
-
 import copy
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Pickle reductions for tasks' tables, whose own pickles copy too much. A library is imported only if it is in use."""
 
-from __future__ import annotations
-
 import importlib
 from functools import partial
 from typing import Any

@@ -10,8 +10,6 @@ optimizer, which must stay on the device of their parameters.
 torch is imported only to rebuild a tensor. Where it is not installed, a `TensorData` takes the tensor's place.
 """
 
-from __future__ import annotations
-
 import importlib
 import math
 import operator

@@ -5,8 +5,6 @@ other may not mean `isinstance`: an actor's class stands for its ref, and pydant
 Descriptions name types and fields, and never a stored value.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 from collections import Counter, OrderedDict, abc, defaultdict, deque

@@ -16,8 +16,6 @@ type of a carried field is not in the stamp. It counts as changed, unless the `F
 The hashed texts are stored, in effect. Rewording one would make every declaration look new or changed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

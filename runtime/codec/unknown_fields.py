@@ -5,8 +5,6 @@ takes no weak reference either. Its fields are kept in a table, whose entry is r
 record. A field that has the name of a method is kept under a `HiddenName`.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

@@ -1,7 +1,5 @@
 """The interface of a streaming unpacker, and a quick test for input that must be validated before it is fed."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Protocol
 

@@ -14,8 +14,6 @@ A schema may instead be *marked*: written as a signed integer, which msgpack oth
 stamp without entries. Checkpoints have marks of two lengths, and 0.12 has written a short one in place of a digest.
 """
 
-from __future__ import annotations
-
 import functools
 import struct
 from typing import Any, cast

@@ -7,8 +7,6 @@ read it again. A message like that fails one call, but a stored state would be l
 On free-threaded Python, the same can happen to a list of plain values, or to a dict.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import msgpack

@@ -4,8 +4,6 @@ A GPU's id is its number on the machine, as ``nvidia-smi`` lists it, or its UUID
 them it may use. They never renumber them, because all nodes of a machine count their claims by id.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 
 from ringcast._device_needs import GPU, id_of, kind_of

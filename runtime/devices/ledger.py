@@ -8,8 +8,6 @@ Actors come first, then higher priorities, then those who have no device yet, ea
 aside for such a claim while it waits, so that smaller ones cannot starve it.
 """
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping

@@ -4,8 +4,6 @@ The store's index has only a row's due time. Backpressure needs the handler too,
 backlog. The answer only orders the activations, so it may be outdated, or missing for a row that is hard to read.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import TYPE_CHECKING, Any

@@ -14,8 +14,6 @@ Three situations change what a poll reads:
   ahead and activates those actors at once, so that they reschedule their reminders.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -8,8 +8,6 @@ was another node, the activation ends as after a fenced save, and its messages g
 node that has the view first waits for it, and so comes behind that turn; see `routing.early_messages`.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 

@@ -8,8 +8,6 @@ Unlike the work of `slices`, a piece runs users' code, whose cost cannot be esti
 that a batch has woken run in the next iteration, between two callbacks that read the clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Hashable

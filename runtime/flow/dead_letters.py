@@ -1,7 +1,5 @@
 """Dead letters: tells that were never handled."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Iterator

@@ -19,8 +19,6 @@ ignores HOLD is refused after a further twice the limit plus `EN_ROUTE`. One pee
 four times the limit plus `EN_ROUTE`, or five messages if each exceeds the limit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import weakref

@@ -3,8 +3,6 @@
 Messages wait in packed form, shared by all inboxes, and each reader decodes its own copy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from abc import abstractmethod

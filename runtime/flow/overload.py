@@ -16,8 +16,6 @@ References:
         delay. Its target is a constant, whereas calls here carry deadlines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -1,7 +1,5 @@
 """The errors that a sender gets when there is no room for its message."""
 
-from __future__ import annotations
-
 import math
 
 from ringcast.errors import NOT_SENT, CallError, MailboxFull

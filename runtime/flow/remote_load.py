@@ -15,8 +15,6 @@ is sent, because the owner cannot know of that wait.
 Tells have no replies: a second `RemoteLoad` measures how quickly those that wait for room are accepted.
 """
 
-from __future__ import annotations
-
 import math
 from asyncio import Future
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Runs a node's sliced work (see `slices`) so that all of it together takes one slice per loop iteration."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Coroutine

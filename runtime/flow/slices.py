@@ -7,8 +7,6 @@ callbacks, and because simulations stay deterministic.
 The generator must iterate over a snapshot, and check each item again when it gets to it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Generator, Iterator
 from typing import Final

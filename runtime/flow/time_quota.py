@@ -10,8 +10,6 @@ References:
     ITU-T I.371, Annex A: the virtual scheduling algorithm, which `TimeQuota` implements.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Hashable

@@ -8,8 +8,6 @@ All loans share a reserve: a quarter of the receiver's limit for this node. Half
 without a loan, so that many slow actors cannot shut out a fast one.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 from typing import Final

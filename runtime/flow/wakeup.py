@@ -1,7 +1,5 @@
 """Condition variables without a lock, for code on one event loop. Giving up a wait never searches the waiters."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

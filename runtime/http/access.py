@@ -1,7 +1,5 @@
 """Decides who may see the dashboard: whoever has the token or, if there is none, users of this machine."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Callable
 from ipaddress import ip_address

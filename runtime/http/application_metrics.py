@@ -1,7 +1,5 @@
 """The metrics that the application has registered with prometheus-client, in a form that workers can exchange."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import TypedDict
 

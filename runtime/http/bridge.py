@@ -1,7 +1,5 @@
 """`LoopBridge`: asks the actors' event loop from the HTTP thread, and falls back on the watchdog if it is blocked."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Mapping

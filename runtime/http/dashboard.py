@@ -9,8 +9,6 @@ Programs may use these routes. If the cluster does not answer, the status is 503
 * `GET api/events`: An overview every 2 seconds, as server-sent events. A mounted app ends the stream after 10 seconds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

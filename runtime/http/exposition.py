@@ -10,8 +10,6 @@ jobs are measured only for 65 s after a scrape, and those of busy handlers are s
 is omitted, and counted in `scrape_missing`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import accumulate
 

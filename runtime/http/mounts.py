@@ -1,7 +1,5 @@
 """Finds the part of a request's path that a mounted app has to route."""
 
-from __future__ import annotations
-
 import re
 from urllib.parse import unquote
 

@@ -1,7 +1,5 @@
 """The ASGI app with a node's probes, metrics and dashboard."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Opens an HTTP port, alone or together with the other worker processes of one service."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import hashlib

@@ -3,8 +3,6 @@
 Each node computes its own series, so they do not depend on which worker receives the request.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import threading

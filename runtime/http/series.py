@@ -1,7 +1,5 @@
 """Turns a node's reports into a bounded number of time series whose counters never fall. Pure."""
 
-from __future__ import annotations
-
 import heapq
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence

@@ -1,7 +1,5 @@
 """`Server`: runs uvicorn on its own thread, so that it answers while the actors' event loop is blocked."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

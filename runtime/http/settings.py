@@ -1,7 +1,5 @@
 """Validates the HTTP address and reads the token."""
 
-from __future__ import annotations
-
 import os
 import re
 

@@ -1,7 +1,5 @@
 """`Vitals`: what is known about a node without the help of its event loop."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ the trip through the loop, and the replies to a burst of calls then leave the no
 ahead would be faster still, but they could no longer be cancelled, expire, or outlast a failure.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncIterator

@@ -4,8 +4,6 @@ The node sends one *request* at a time, and gets one *reply* to it. The process 
 one socket, so whatever a handler has sent or set reaches the node before its result.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 # ---- requests, with the fields that follow the kind ----

@@ -1,7 +1,5 @@
 """`ContextRequests`: does on the node what an isolated actor has asked of its `Context`."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from ..activation.context.activation_context import ActivationContext

@@ -5,8 +5,6 @@ implementation can on any object. But an empty body would then succeed without a
 protocol's that has no implementation raises `AttributeError`. A function that is no method runs as it is given.
 """
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

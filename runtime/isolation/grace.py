@@ -6,8 +6,6 @@ The running call and the actor's turn have `CALL_SECONDS` from the revocation. A
 and the turn is cancelled. `on_stop` waits for the call, and shares a further `CLEANUP_SECONDS` with ``__exit__``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -9,8 +9,6 @@ A revocation fails the actor, and refuses all calls that have not begun, except 
 running call, unless the process has a `Grace`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine

@@ -4,8 +4,6 @@ At the limit, the keyed isolated actor that was used least recently is deactivat
 a start waits in line. It is refused only if no process can be expected to end.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

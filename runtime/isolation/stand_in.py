@@ -3,8 +3,6 @@
 So the rest of the runtime treats the activation like any other.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ It is a class and not an async generator, because of how a ``break`` ends it. as
 generator in a later task, so the caller's next call would overtake the closing. ``__del__`` runs at once.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Any, NoReturn
 

@@ -4,8 +4,6 @@ A module runs only once in a process, so what it sets must not end with the atte
 variable that the attempt has already changed is not kept, because the module's value may be built from the job's.
 """
 
-from __future__ import annotations
-
 import decimal
 import functools
 from contextvars import Context, ContextVar, copy_context

@@ -1,7 +1,5 @@
 """`ChildJobStep`: the step with which a workflow enqueues a job, and waits for it as for a child workflow."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """Logs a job that has failed for good, and so reports it to Sentry."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from ...actors.job_target import JOB_HANDLER

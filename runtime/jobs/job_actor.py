@@ -1,7 +1,5 @@
 """Generates the durable class behind a function with ``@job``."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

@@ -4,8 +4,6 @@ Jobs get their slots in batches. Started together, they would also compute toget
 call would wait for the whole batch. So a job starts only once the loop has had time for the previous one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Coroutine

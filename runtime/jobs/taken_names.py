@@ -4,8 +4,6 @@ The later one would run in place of the other. But a function that was renamed b
 cell, rightly takes the name over. So two definitions conflict only if one execution of one file has made both.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -14,8 +14,6 @@ first, so that a refusal is cheap. What was allowed is checked again for as long
 A link between unlimited nodes without a hook is not checked at all. Every other link gets one of the `frame_filters`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 

@@ -5,8 +5,6 @@ from any peer, for example after forwarding. An `OutboundMessage` is a packed as
 have to be resent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import weakref

@@ -18,8 +18,6 @@ A node that holds the cluster's secret makes its own certificates. Any other has
 *issued* to it and whose expiry is enforced.
 """
 
-from __future__ import annotations
-
 import asyncio
 import secrets
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Checks a call against the ``Class.method`` patterns in the certificate of a client or a limited node."""
 
-from __future__ import annotations
-
 from ringcast.errors import NotAllowed
 from ringcast.security.identity import Identity
 from ringcast.security.patterns import allows_names, last_part, wider_pattern

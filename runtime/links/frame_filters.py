@@ -9,8 +9,6 @@ SYSTEM is an RPC, FOR_CLIENT is a call that a gateway makes for a client, and DE
 forwarded tell may name its *teller*, the node that first sent it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

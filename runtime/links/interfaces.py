@@ -1,7 +1,5 @@
 """The interfaces through which a link calls the layer above it. `routing` implements them, and has the details."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:

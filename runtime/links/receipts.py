@@ -6,8 +6,6 @@ and becomes a dead letter. A LOST frame, which reports a dropped tell of the pee
 tell here.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence

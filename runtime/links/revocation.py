@@ -13,8 +13,6 @@ A call's reply target shows its origin: it is the `PeerLink` to another node, a 
 `IdempotentCall` for all callers that have used one idempotency key.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from itertools import chain

@@ -3,8 +3,6 @@
 `routing.routes` resolves routes, and `routing.route_sender` sends their messages.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final

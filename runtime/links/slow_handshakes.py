@@ -11,8 +11,6 @@ For the second case the peer's links must learn of the dial, and they do only if
 a sign of slowness, the membership thread makes the TCP connection and sends the preamble.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -4,8 +4,6 @@ A client gets no traceback by default, since that would show it the application'
 of a tell. Without this log, such an exception could not be found.
 """
 
-from __future__ import annotations
-
 from ringcast._timing.repeated_lines import repeated_lines
 from ringcast.errors import RemoteError, RingcastError
 from ringcast.interpreter.frames import lines_passed_by

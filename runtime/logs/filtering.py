@@ -8,8 +8,6 @@ Some records reach a handler later or never. Copies of its filters are asked abo
 what it sees, and would then drop other records than it does without ringcast.
 """
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

@@ -4,8 +4,6 @@
 names or whose actor has written it, else by a node on the running event loop, else by the oldest node.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Generator, Mapping

@@ -6,8 +6,6 @@ the standard streams are replaced for it. That is only done on the main thread, 
 What a handler sends elsewhere cannot be copied. There its calls are watched for the usual ways to redact; see `Edits`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import re

@@ -4,8 +4,6 @@ Most of them reach no `logging` handler, yet they quote the application's errors
 filters and formatters of the logger ``ringcast`` would leave them.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable, Mapping

@@ -5,8 +5,6 @@ terminal control sequences. Unprintable characters are therefore escaped as by `
 lines start with `MARK`, which no line written by ringcast does.
 """
 
-from __future__ import annotations
-
 import json
 import re
 

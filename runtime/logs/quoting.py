@@ -4,8 +4,6 @@ Keys, names, reasons and exception messages are untrusted. Escaping them (`print
 terminal control sequences.
 """
 
-from __future__ import annotations
-
 import sys
 import traceback
 from collections.abc import Callable, Mapping, Sequence

@@ -7,8 +7,6 @@ arrived together: a flood then costs no work for each line.
 Times are those of `boot_time`, so that setting the machine's clock does not disturb the order.
 """
 
-from __future__ import annotations
-
 import heapq
 import logging
 import sys

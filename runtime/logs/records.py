@@ -5,8 +5,6 @@ other handlers' filters. So three methods of `logging` are wrapped, and behave a
 handler has taken it, or if it has reached a root logger without handlers. `filtering` decides what is left of it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import logging

@@ -5,8 +5,6 @@ if its letters and digits are in the log, in their order and without a gap. Quot
 make no difference. A part that cannot be found counts as redacted.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Iterator, Mapping

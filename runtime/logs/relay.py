@@ -1,7 +1,5 @@
 """Passes errors on to the standard `logging` module, where applications and error trackers collect them."""
 
-from __future__ import annotations
-
 import importlib
 import logging
 import sys

@@ -4,8 +4,6 @@ Its traceback arrives as text. Error trackers show and group an exception by its
 logs it, all bugs of one exception class would look like one.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from functools import lru_cache

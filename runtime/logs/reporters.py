@@ -4,8 +4,6 @@ One that raises must stop neither the others nor the node. Its failure is writte
 route could lead to the same reporter again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Generator, Iterator

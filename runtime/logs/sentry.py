@@ -12,8 +12,6 @@ processors leave the text of the error and its causes whole, and then only the u
 Sentry's own settings.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import json

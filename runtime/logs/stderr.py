@@ -4,8 +4,6 @@ The process's own stderr is written without Python's buffer. A line left in that
 turn the exit code into 120.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import threading

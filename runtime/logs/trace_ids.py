@@ -1,7 +1,5 @@
 """Adds the ids of the current OpenTelemetry span to log events."""
 
-from __future__ import annotations
-
 import logging
 import sys
 from collections.abc import MutableMapping

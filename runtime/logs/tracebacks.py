@@ -1,7 +1,5 @@
 """Keeps the traceback of a run's failure for ``ringcast logs``, where the node logs only a line about it."""
 
-from __future__ import annotations
-
 import logging
 import re
 from typing import Any

@@ -1,7 +1,5 @@
 """`ActorRequests`: carries out an operator's requests about actors and their data, and audits them."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Stops one actor as `Node.stop` does, for `ringcast stop`. Any member can, but only the actor's own can force it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ other invalid request gets ``{"error": text}``.
 `node_requests` lists the requests.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """`CpuLimit`: follows how much of the time the CPU limit of the process's cgroup holds it back."""
 
-from __future__ import annotations
-
 from collections import deque
 
 from ringcast.system.hardware import CpuQuota, cpu_quota

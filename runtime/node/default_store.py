@@ -3,8 +3,6 @@
 A named cluster has one such file. Otherwise each project has its own; see `project_store`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """`DeployedCode`: what a node needs from ``ringcast up --code``, which `cli.releases` implements."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:

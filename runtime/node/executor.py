@@ -1,7 +1,5 @@
 """`Executor`: a node on a thread of its own, for programs without asyncio."""
 
-from __future__ import annotations
-
 import asyncio
 import atexit
 import concurrent.futures

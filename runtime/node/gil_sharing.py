@@ -6,8 +6,6 @@ for hundreds of milliseconds, which delays probes and the renewal of the lease. 
 intervals, for about 0.4 % of its time.
 """
 
-from __future__ import annotations
-
 import asyncio
 from time import sleep, thread_time
 

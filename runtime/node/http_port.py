@@ -1,7 +1,5 @@
 """`HttpPort`: connects a node to the `http` package. Imported only if the node serves HTTP."""
 
-from __future__ import annotations
-
 from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING

@@ -9,8 +9,6 @@ An instance that never starts, or cannot join, goes straight to ``stopped``. In 
 under way is ``inherited``: it belongs to the parent.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

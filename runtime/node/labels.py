@@ -1,7 +1,5 @@
 """Reads a node's labels from text: the variable ``RINGCAST_LABELS`` and the option ``--label``."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

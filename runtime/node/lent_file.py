@@ -3,8 +3,6 @@
 The node's data_dir remembers the path. Running members would notice another store, but after a power cut none runs.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

@@ -4,8 +4,6 @@ A request with a ``token`` is carried out in the background. Until that ends the
 command asks for the ``outcome`` of its token. So a lost answer neither stops the work nor makes it happen twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

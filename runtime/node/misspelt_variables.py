@@ -3,8 +3,6 @@
 Any other unknown name is ignored. It may belong to the application, or to a later release that was rolled back.
 """
 
-from __future__ import annotations
-
 import difflib
 import re
 from collections.abc import Collection, Mapping

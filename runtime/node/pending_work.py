@@ -1,7 +1,5 @@
 """Logs what a leaving node waits for, so that a slow exit is not mistaken for a hang."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

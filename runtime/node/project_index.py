@@ -13,8 +13,6 @@ The symbolic links by which it was reached are marks too, but weak ones: such a 
 It also has the *claims*: which project has which class or shared object in the shared file; see `project_store`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -10,8 +10,6 @@ theirs. There are two places to register:
   pass it to one that searches the machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import os

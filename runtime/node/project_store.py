@@ -8,8 +8,6 @@ A node that names that file claims too, but is never refused: the setting is wha
 Here a *name* is that of a durable class in its rows, or stands for a shared object, as ``queue 'mails'`` does.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection
 from pathlib import Path

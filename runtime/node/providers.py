@@ -4,8 +4,6 @@ Each provider has a task of its own, in which it is called, entered and exited. 
 built on them require that, and the tasks that a library starts there belong to no actor.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

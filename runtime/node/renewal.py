@@ -4,8 +4,6 @@ The settings stay the same; the identity, private key and discovery sources are 
 reopens the store, because the existing connections and threads belong to the parent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 

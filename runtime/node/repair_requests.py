@@ -1,7 +1,5 @@
 """Carries out and audits an operator's requests to change a batch of runs, to pause a queue or to start a job."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from ringcast.security.audit import audit, audited

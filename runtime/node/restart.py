@@ -4,8 +4,6 @@ The restart is no failure: it does not count towards a supervisor's limit, and r
 to the new activation.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@
 | The default store | None. Without a ``data_dir`` it counts on in a file; see `view_count`. |
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

@@ -7,8 +7,6 @@ list: of views and fences in its order, and of leaving and stopping in the rever
 Durable state is a service too, but is not in the list: it hears of a view in the middle of the core's sequence.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 from typing import TYPE_CHECKING

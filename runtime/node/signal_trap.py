@@ -4,8 +4,6 @@ This uses `signal.signal` instead of the event loop's handlers, which Windows la
 restored. The process's own handlers return with the first signal, so they also work while the event loop is blocked.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

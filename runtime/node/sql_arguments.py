@@ -1,7 +1,5 @@
 """Validates the JSON of ``ringcast_send`` as the HTTP gateway validates a body. That code is imported on first use."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError

@@ -4,8 +4,6 @@ They cannot be made when it is created. A module with ``node = Node()`` is also 
 which have other variables, and never start that node.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterator

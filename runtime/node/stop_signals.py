@@ -4,8 +4,6 @@ A web server such as uvicorn only notes SIGTERM while the application starts, an
 for its peers for good, so the process would have to be killed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal

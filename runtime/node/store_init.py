@@ -1,7 +1,5 @@
 """`init_store`: prepares a store as the first node would, without starting one."""
 
-from __future__ import annotations
-
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, cast

@@ -4,8 +4,6 @@ The request is ``{"what": "store page", "token": t, "is_first": bool}``. The fir
 the pages are a msgpack stream of each batch's table and records, and an empty page ends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing

@@ -4,8 +4,6 @@ A plain actor's epoch rests on the view number, so it would otherwise start over
 the default store, which a node without durable actors never opens. Projects share it, since it only has to rise.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib

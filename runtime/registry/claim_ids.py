@@ -10,8 +10,6 @@ encoded in its claim id:
 A named actor's claim id may continue with its start origin; see `supervision.rejoining.stop_log`.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Fetches actor classes that are sent by value, for the nodes that replicate or start their rows."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The effects that `Leader` returns, and its replies to requests."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple

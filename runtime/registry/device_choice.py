@@ -1,7 +1,5 @@
 """Finds a node with a free device for a spawned actor. Each machine counts its own devices, so the nodes are asked."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast._device_needs import DeviceNeed

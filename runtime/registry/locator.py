@@ -8,8 +8,6 @@ Messages to one actor keep their order. So a sender that has learned the locatio
 it sends nothing until that node confirms that all earlier messages have arrived where it passed them on.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -7,8 +7,6 @@ A write takes one request for each follower. The acknowledgement comes in its re
 waits briefly for another message to travel with.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import deque

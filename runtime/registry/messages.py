@@ -4,8 +4,6 @@ Messages may be lost, duplicated or delayed; a sender repeats a message until it
 sequence number that increases per sender and view, so a delayed message cannot overwrite newer data.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, cast

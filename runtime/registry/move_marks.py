@@ -6,8 +6,6 @@ leader's orders to start the actor. The mark numbers the moves, so that each sid
 A row has no room for new fields, so the mark is a text in `Notes.removed`; see `supervision.notes_format`.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, replace
 

@@ -6,8 +6,6 @@ the higher version wins. An ended actor's row remains as a tombstone until all r
 The first segment of an actor's path selects the partition, so a whole supervision tree has one leader.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Sequence

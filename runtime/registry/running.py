@@ -4,8 +4,6 @@ Each of these actors has a copy of its own row. If all replicas of a partition a
 it from these copies; see `replication.rebuild`.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from .rows import RegistryRow, RowId

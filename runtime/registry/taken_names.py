@@ -6,8 +6,6 @@ name. It may list an actor that has ended, so whoever relies on an entry first a
 An entry includes its spawn's claim id. So the late news of an end never removes the next actor of that name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

@@ -8,8 +8,6 @@ The actor's node also sends the whole list once there have been as many changes 
 member's log in proportion to the watches, at a constant cost for each change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple

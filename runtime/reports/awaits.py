@@ -1,7 +1,5 @@
 """Finds where an actor's turns are suspended and which asks and tasks they wait for, by inspecting their tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, cast

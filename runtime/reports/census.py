@@ -1,7 +1,5 @@
 """`Census`: one walk over a node's activations, which counts them by class and keeps the notable ones."""
 
-from __future__ import annotations
-
 import heapq
 from typing import TYPE_CHECKING
 

@@ -3,8 +3,6 @@
 A request has the fields that `OperatorRequests.listed` takes, and names ``classes`` instead of one ``class``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ Each member describes its view with `standing_of`. A view does not say which mem
 `decider_of` puts the members' descriptions together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, NotRequired, TypedDict
 

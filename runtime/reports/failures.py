@@ -1,7 +1,5 @@
 """Groups the failed runs and the retrying jobs by their handler and their exception's class."""
 
-from __future__ import annotations
-
 import itertools
 import shlex
 from collections import Counter

@@ -4,8 +4,6 @@ An outage makes many functions fail on many nodes with one exception. So a findi
 the whole cluster, and the table of failures has the details.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Iterable, Iterator
 

@@ -1,7 +1,5 @@
 """The rows of a node's report about its recent jobs, its schedules, and the jobs that were refused."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any

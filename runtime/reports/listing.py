@@ -1,7 +1,5 @@
 """Filters, sorts and counts the actors of one node, for `ringcast actors`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 

@@ -1,7 +1,5 @@
 """`Meter`: measures the durations of handlers, asks and saves on one node, while reports are being requested."""
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import random

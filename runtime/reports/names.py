@@ -1,7 +1,5 @@
 """Parses the names of actors and classes as people type them."""
 
-from __future__ import annotations
-
 import ast
 import contextlib
 import re

@@ -1,7 +1,5 @@
 """`ClusterObserver`: asks all members for their reports, and remembers enough of earlier ones to compute rates."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import time

@@ -1,7 +1,5 @@
 """Says in sentences what a capacity plan leaves out or cannot know."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ several times as much as a local one. No node measures that price. So a plan als
 time outside handlers is due to the remote calls. `plan_caveats` puts what a plan cannot know into words.
 """
 
-from __future__ import annotations
-
 import functools
 import math
 from collections import Counter, defaultdict

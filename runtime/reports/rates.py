@@ -1,7 +1,5 @@
 """Turns two reports of one node into rates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple

@@ -11,8 +11,6 @@ The same requests arrive on the control channel and, as the RPC method ``observe
     run      one of those runs, with its steps
 """
 
-from __future__ import annotations
-
 import contextlib
 import time
 from bisect import bisect_left

@@ -4,8 +4,6 @@ A queue's owner knows its running and queued jobs. The failed and ended runs of 
 their actors, and refused jobs by the nodes of their senders.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import zip_longest
 

@@ -1,7 +1,5 @@
 """Describes the runs of resumable handlers for operators: in the dashboard, `ringcast why` and `ringcast state`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any

@@ -5,8 +5,6 @@ measures only during a short window. `Estimate.extrapolate` then lets those samp
 missed.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import defaultdict
 

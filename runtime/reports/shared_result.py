@@ -1,7 +1,5 @@
 """`SharedResult`: one computation serves all callers while it runs, and for a second after it began."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable, Coroutine

@@ -5,8 +5,6 @@ request. After the TLS handshake the node sends one line of JSON, a `StallReport
 connection before the handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

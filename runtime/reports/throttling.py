@@ -1,7 +1,5 @@
 """When a CPU limit needs attention, and the words in which `status` and `doctor` say so."""
 
-from __future__ import annotations
-
 from .wording import percent
 
 THROTTLED = 0.25

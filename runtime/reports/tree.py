@@ -1,7 +1,5 @@
 """Joins the supervised actors of all nodes into the supervision tree."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import TypedDict
 

@@ -1,7 +1,5 @@
 """Counts of tasks and shared objects: bounded in a node's report, and summed by name in the overview."""
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable, Mapping
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Checks a received document against its shape, so that one faulty or limited node cannot break the cluster's view."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any, Union, get_args, get_origin, get_type_hints, is_typeddict

@@ -1,7 +1,5 @@
 """Estimates how long a new message would wait for an actor, from the handlers that the waiting messages call."""
 
-from __future__ import annotations
-
 from collections import Counter
 from itertools import islice
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Unlike the jobs of `flow.slices`, a walk only reads, so it can go by the clock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from itertools import islice

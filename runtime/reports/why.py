@@ -1,7 +1,5 @@
 """Explains one actor: finds its node, follows what it waits for across the cluster, and puts that into words."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 

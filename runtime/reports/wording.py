@@ -1,7 +1,5 @@
 """Formats numbers, durations and untrusted text for sentences and tables."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ such a *nested* call is derived from the handler's, the callee, and the number o
 That happens on every node, since it is the lender's own handlers that its outage interrupts.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 from typing import TYPE_CHECKING, Final

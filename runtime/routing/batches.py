@@ -1,7 +1,5 @@
 """Reads a stream for blocking code, to which each trip to the event loop costs many times as much as an item."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from itertools import islice
 from typing import Any, cast

@@ -13,8 +13,6 @@ A route's `ask_load` and `tell_load` are those estimates of how long a message w
 overload. A route or a call whose `link` is None is local. `CHECK`, `UPDATE` and `SHORT` are estimated costs of work.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from itertools import islice

@@ -10,8 +10,6 @@ The held messages are delivered in the same step of the event loop that installs
 arrives in between would overtake them.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Callable

@@ -5,8 +5,6 @@ mailbox, or be forwarded, while that connection ends. If its time limit is far a
 then begins. So this node asks the reader's node once whether it still waits. From then on the connection tells.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import defaultdict
 from typing import TYPE_CHECKING, NamedTuple

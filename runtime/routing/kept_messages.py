@@ -5,8 +5,6 @@ to end. It forwards each to a *keeper*: a member that stays, if possible the cal
 on when the class has a host again, or refuses them once it is no longer expected back.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple

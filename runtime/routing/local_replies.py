@@ -5,8 +5,6 @@ in two ways. The caller gets a copy of each mutable value. And a reply is delive
 because without it another node may already run the same actor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, NamedTuple
 

@@ -5,8 +5,6 @@ that. Its ref names the node where it ran when the ref was created. That is only
 An entry is ignored once that incarnation of its node has left; the actor is then looked up in the registry.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Any
 

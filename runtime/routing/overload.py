@@ -11,8 +11,6 @@ counts the pending messages of each handler, with all tells under the name `TELL
 wait if that is a reason to refuse, and otherwise None.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from typing import TYPE_CHECKING

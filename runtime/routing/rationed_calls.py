@@ -8,8 +8,6 @@ credit, so that the gateway's other calls to the same actor pass it. The gateway
 `client_in_flight_bytes` bound a line, and its bytes count towards the link's backpressure.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial

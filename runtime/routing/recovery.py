@@ -10,8 +10,6 @@ frame, and the call then depends on the link to the new owner instead.
 A link `is_silent` while its peer is suspected and has not answered a ping. A call `is_waiting` while it is queued.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """The errors for messages that were not sent, because their time ran out or would have. All are certainly NOT_SENT."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, CallError, CallTimeout, MailboxFull, Unreachable

@@ -1,7 +1,5 @@
 """Opens `find`, `count` and `read` on a node."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, NodeStopped

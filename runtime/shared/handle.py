@@ -1,7 +1,5 @@
 """The base of the handles of queues and dicts, and the checks of their keys and options."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 from typing import TYPE_CHECKING, Any, NoReturn

@@ -1,7 +1,5 @@
 """`Items`: a built-in actor's view of its row's items, with the uncommitted changes of the running turn."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
 from typing import TYPE_CHECKING, Any, cast

@@ -5,8 +5,6 @@ behind. A member sends its requests with an ask, whose reply carries its notices
 node calls made outside the owner's turns, so no handler waits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

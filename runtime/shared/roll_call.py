@@ -10,8 +10,6 @@ each is applied once and in order. A report replaces all requests made before it
 `Rules` and `MemberState` are subclassed for each kind of object. `owner` moves the messages.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Mapping

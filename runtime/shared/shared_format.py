@@ -1,7 +1,5 @@
 """`SharedFormat`: the `ValueFormat` of a dict, a queue or a kept topic."""
 
-from __future__ import annotations
-
 import shlex
 from ast import literal_eval
 from typing import Any

@@ -1,7 +1,5 @@
 """Stand-ins for `datetime` and `date` that read the simulated clock. They create instances of the real classes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, date, datetime, tzinfo
 from typing import Any

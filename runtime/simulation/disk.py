@@ -6,8 +6,6 @@ creations, renames and removals since the last `sync_folder`, a random prefix su
 A machine has one disk, on which each node has a folder. A lock is released when the process that holds it ends.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

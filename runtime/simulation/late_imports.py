@@ -1,7 +1,5 @@
 """Tells a simulation of each module that is imported while it runs, before the importer can use the module."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from importlib.machinery import ModuleSpec, PathFinder

@@ -10,7 +10,7 @@ A machine has an address, a clock and a disk. A process has event loops and sock
     power_on    the machine boots; the kernel has forgotten all connections
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 import asyncio
 import errno

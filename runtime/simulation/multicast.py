@@ -4,8 +4,6 @@ A node's announcement reaches every reachable node that shares its tag. All anno
 heals. A killed node does not withdraw its announcement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -5,8 +5,6 @@ substitutes, which refer to the whole world. Their names are loaded as the subst
 outside of one as the real objects.
 """
 
-from __future__ import annotations
-
 import pkgutil
 from collections.abc import Callable
 from typing import Any

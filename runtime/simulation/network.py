@@ -6,7 +6,7 @@ Datagrams can be lost, duplicated, delayed and therefore reordered. TCP retransm
 All randomness comes from the simulation's seed. Delays are in seconds, probabilities from 0 to 1.
 """
 
-from __future__ import annotations
+from __future__ import annotations  # noqa: TID251 - It keeps the public signatures readable.
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

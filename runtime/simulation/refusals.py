@@ -1,7 +1,5 @@
 """Event loop methods that are not simulated. They raise NotImplementedError, so no real I/O can happen."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, NoReturn

@@ -4,8 +4,6 @@ Work moves from the store to an outbox, to an actor, to a run, and from one node
 survey while it moves. So the nodes count as finished only after two quiet surveys with no delivery between them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator

@@ -21,8 +21,6 @@ randomness comes from the seed, so a failure is reproducible. The node's code co
     checks/         invariants that hold in every story
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import sys

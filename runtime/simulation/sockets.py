@@ -4,8 +4,6 @@ They are always non-blocking and implement only the methods that the runtime cal
 level-triggered `add_reader`.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from asyncio import Future

@@ -1,7 +1,5 @@
 """Forwards a story's `find`, `count` and `read` to the process of a node or client."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Any
 

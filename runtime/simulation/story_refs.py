@@ -4,8 +4,6 @@ An ordinary ref works only on its node's loop. These refs forward each call to t
 Refs in a result are converted too, also inside lists, tuples, dicts and sets.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any, cast

@@ -13,8 +13,6 @@ Connections end as on Linux:
 A machine that loses power sends nothing. After booting it answers segments of old connections with RST.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections import deque

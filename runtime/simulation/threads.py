@@ -4,8 +4,6 @@ Loops normally interleave only between callbacks. That is too coarse for `Share`
 a lock, so `ContestedShare` adds preemption points.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from typing import Any

@@ -4,8 +4,6 @@ Every callback is recorded with its time, loop and name, and every delivered pac
 With `is_kept` all entries are retained, so two diverging runs can be compared.
 """
 
-from __future__ import annotations
-
 import marshal
 from asyncio import Handle
 from functools import partial

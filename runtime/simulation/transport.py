@@ -1,7 +1,5 @@
 """An asyncio transport for simulated TCP connections, modelled on asyncio's socket transport."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any, cast
 

@@ -4,8 +4,6 @@ It is a further loop of its node's process, so that it ends and pauses with the 
 loop goes on.
 """
 
-from __future__ import annotations
-
 import asyncio
 from asyncio import Handle
 from collections.abc import Callable

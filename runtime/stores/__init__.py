@@ -10,8 +10,6 @@
 * Copies and backups: `transfer` and `backup_file`.
 """
 
-from __future__ import annotations
-
 from .address import store_at
 from .commit import commit
 from .interfaces import (

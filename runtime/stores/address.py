@@ -1,7 +1,5 @@
 """Create a store from its address, and recognise a store by its name."""
 
-from __future__ import annotations
-
 import enum
 import re
 from importlib import import_module

@@ -8,8 +8,6 @@ and its records. The last frame is empty, so that a file which is cut between tw
 A backup is written under a temporary name, and gets its own once it is verified and on disk.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """Retry a write until its outcome is known."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable
 

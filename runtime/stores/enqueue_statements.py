@@ -4,8 +4,6 @@ References:
     PostgreSQL documentation, "Writing SECURITY DEFINER Functions Safely".
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

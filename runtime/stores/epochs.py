@@ -4,8 +4,6 @@ A restore goes back in time, and the numbers of the lost items of a list are use
 keep outside the store depend on the epoch. It is part of the store's id, and 0 for a store that was never restored.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import uuid

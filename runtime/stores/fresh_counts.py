@@ -9,8 +9,6 @@ A second restore leaps further only by the time that has passed since the first.
 each second, and one restart in each `MARGIN` seconds.
 """
 
-from __future__ import annotations
-
 __all__ = ["least_version", "least_view_number"]
 
 _ORIGIN = 1_704_067_200

@@ -5,8 +5,6 @@ the limits here is not returned, which bounds the size of the response. The call
 it does every range in a store that lacks the method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple, Protocol, cast
 

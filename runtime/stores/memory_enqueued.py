@@ -1,7 +1,5 @@
 """The enqueued messages in a `MemoryStore`, which stands in for PostgreSQL in tests."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING

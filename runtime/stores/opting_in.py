@@ -4,8 +4,6 @@ A wrapper or a subclass may change what it writes, for example by compressing it
 passes on would then read and remove rows behind its back. So such a method counts only beside the store's `write`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 __all__ = ["not_own", "unfitted"]

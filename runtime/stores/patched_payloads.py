@@ -7,8 +7,6 @@ row has if the write commits, and can describe the new one as a patch of that.
 The row ends up with the same bytes either way.
 """
 
-from __future__ import annotations
-
 import sys
 from typing import Any, cast
 

@@ -1,7 +1,5 @@
 """Gives a store that keeps no indexes its writes without the fields for them, so that it can unpack nine."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, cast
 
 from .interfaces import INDEX_METHODS, Reply, Store, Told, Write, Written

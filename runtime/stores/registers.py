@@ -5,8 +5,6 @@ be used on another event loop. Copies, backups and the detection of a rollback l
 say is true only of running nodes. For any other store, `RowRegister` makes a register of an ordinary row.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import uuid

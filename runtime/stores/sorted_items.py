@@ -1,7 +1,5 @@
 """The items of one row in memory."""
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
 

@@ -8,8 +8,6 @@ Other nodes may grow at the same moment, so a pool takes only its share of the s
 next count. No I/O and no clock.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

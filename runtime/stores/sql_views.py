@@ -4,8 +4,6 @@ A row of a view is the item `JSON_ITEM` of an actor's own row, so it is written,
 is two lines of JSON in UTF-8: the actor's key, and its state.
 """
 
-from __future__ import annotations
-
 from typing import Protocol, cast
 
 from ringcast.errors import ConfigError

@@ -4,8 +4,6 @@ Such a write is never repeated. On any other connection it would save the state 
 ``COMMIT`` is lost, `TransactionStore.read_when_unlocked` finds out what has become of it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol, cast

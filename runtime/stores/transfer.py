@@ -15,8 +15,6 @@ References:
     Clarke et al. "Incremental multiset hash functions". ASIACRYPT 2003: a sum of hashes does not depend on the order.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 import time

@@ -6,8 +6,6 @@ a month. So a statement that has no span above it runs under one that is not sam
 This module imports no tracer, and uses only those that the application has imported.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sys

@@ -9,8 +9,6 @@ References:
     PostgreSQL documentation, "Connection URIs": several hosts, no host, a socket directory as the host.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from urllib.parse import quote, unquote, urlencode

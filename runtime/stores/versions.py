@@ -6,8 +6,6 @@ version, so the node reads a row only when its version differs from the one at i
 The versions are a hint. Where one is unknown, the caller reads the row as if it had changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping

@@ -1,7 +1,5 @@
 """`ActorId`: how supervision names an actor in its tables and in requests to other nodes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 ActorId = tuple[str, Any]

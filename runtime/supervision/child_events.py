@@ -1,7 +1,5 @@
 """`ChildEvent`: what a child's node reports to the child's supervisor."""
 
-from __future__ import annotations
-
 from typing import Final
 
 

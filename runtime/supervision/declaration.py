@@ -1,7 +1,5 @@
 """What a supervisor has said about one child, in a form that can be sent to the child's node and stored in its row."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ...actors.ref import ActorRef

@@ -16,8 +16,6 @@ A declaration is completed once its child has had its run, or an added child has
 supervisor does not carry it out again, but a restart does. A removed child stays away in both cases.
 """
 
-from __future__ import annotations
-
 import json
 from bisect import bisect_left, bisect_right
 from collections.abc import Collection, Iterable

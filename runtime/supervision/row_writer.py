@@ -5,8 +5,6 @@ policy. A write is complete when all replicas have it. Each actor has at most on
 are made meanwhile are combined into the next one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING

@@ -12,8 +12,6 @@ survivor therefore also looks itself up whenever its row may have been lost, and
 spawn of that name can get there first, and the survivor then yields.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The actors that a spawned actor watches, and the form in which its row stores them; see `registry.watch_log`."""
 
-from __future__ import annotations
-
 from ..registry.watch_log import StoredWatches, WatchChange, WatchLog
 from .actor_ids import ActorId
 

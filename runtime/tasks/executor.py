@@ -1,7 +1,5 @@
 """`TaskExecutor`: tasks behind the interface of `concurrent.futures`."""
 
-from __future__ import annotations
-
 import concurrent.futures
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The options of tasks, and the `task` decorator."""
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 from dataclasses import dataclass

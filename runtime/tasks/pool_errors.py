@@ -1,7 +1,5 @@
 """The exceptions that programs expect from `ProcessPoolExecutor`. Import this late: it loads multiprocessing."""
 
-from __future__ import annotations
-
 from concurrent.futures.process import BrokenProcessPool
 from pickle import PicklingError
 

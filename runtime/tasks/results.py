@@ -1,7 +1,5 @@
 """`Results`: what `Node.map` returns."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from collections import deque

@@ -1,7 +1,5 @@
 """Describes a node's tasks for the operator's commands. The cost does not grow with the number of waiting tasks."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, NotRequired, TypedDict
 

@@ -4,8 +4,6 @@ The field holds a W3C ``traceparent``, then a space and the ``baggage``, then a 
 do not fit are left out. Nodes without tracing copy the field into the messages that their handlers send.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -1,7 +1,5 @@
 """Creates a node's spans, with the names and attributes of OpenTelemetry's conventions for RPC and messaging."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ A message brings its sender's context in `Envelope.cause`, or from another node 
 wraps `Host.invoke`, outside the middleware. In a trace that is not sampled no span is made: only the context travels.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass

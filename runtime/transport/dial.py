@@ -1,7 +1,5 @@
 """`dial`: the dialling side of a connection's handshake, for nodes and clients alike."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 import ssl

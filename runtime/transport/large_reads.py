@@ -7,8 +7,6 @@ The buffer is memory-mapped, so only written pages use memory and a size that a 
 idle connection has no buffer.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Protocol, cast
 

@@ -12,8 +12,6 @@ An array is in its block from the moment it is packed, and the receiver maps it.
 and out. A thread makes the long copies, so that small messages pass meanwhile, as they do between pieces.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection

@@ -5,8 +5,6 @@ address, and half the slots reserved for members' addresses. An evicted connecti
 had closed it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import socket
 from collections.abc import Callable, Iterator, Mapping

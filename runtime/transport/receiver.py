@@ -1,7 +1,5 @@
 """The interface that a connection needs from the link above it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Protocol
 

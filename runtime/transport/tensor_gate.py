@@ -4,8 +4,6 @@ Frames are decoded on the event loop, and in order. So the gate looks at the byt
 with a tensor and all that follow. It is only a precaution: if it misses a tensor, the decoder imports PyTorch itself.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 

@@ -7,8 +7,6 @@ messages, errors, and control or system frames.
 This code runs only after a lease or a connection is lost, so speed does not matter.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any, cast
 

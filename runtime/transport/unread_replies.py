@@ -11,8 +11,6 @@ peer is *behind*:
 * A peer that reads nothing for ``half_frame_timeout`` is disconnected.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Final

@@ -1,7 +1,5 @@
 """What a callable for a worker is: its function, its name, and whether it is async."""
 
-from __future__ import annotations
-
 import inspect
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Asks other members whether a task or a job that waited there would ever get a device."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING

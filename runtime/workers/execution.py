@@ -1,7 +1,5 @@
 """The messages between a node and its workers, and the loading and packing steps that all workers share."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable, Iterator, Mapping

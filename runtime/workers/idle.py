@@ -1,7 +1,5 @@
 """`IdleWorkers`: workers that wait to be used again."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, KeysView
 from contextvars import Context

@@ -5,8 +5,6 @@ and log records are seen as they are made. A context variable tells a task's out
 No logger or handler is changed, so the node's levels apply, and its handlers get the records too.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """`LoopWorker`: runs one ``async def`` task on the node's event loop."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Collection

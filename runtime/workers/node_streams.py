@@ -4,8 +4,6 @@ It never blocks the event loop. While a stream's reader is behind, the workers t
 wrote to it themselves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from collections import deque

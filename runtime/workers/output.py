@@ -9,8 +9,6 @@ A record that waits for a `QueueListener` may outlast its call. So a note `QUEUE
 note with its text repeats.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools

@@ -8,8 +8,6 @@ An argument or a result is passed around as a *payload*, whose type says what it
     dict                          {"error": a failure in wire form, …}; only as a result
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 type Payload = Any

@@ -4,8 +4,6 @@ A worker inherits the hash seed of its starter, so there is a starter for each s
 pool as a whole.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import multiprocessing

@@ -1,7 +1,5 @@
 """`PrintedLines`: makes lines of what a worker prints, and keeps them for ``ringcast logs``."""
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import logging

@@ -1,7 +1,5 @@
 """`ProcessWorker`: the node's handle to one worker process; `worker_main` is the other end."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

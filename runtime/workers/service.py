@@ -3,8 +3,6 @@
 Most other modules are imported on first use, because they load cloudpickle and the workers' code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 

@@ -6,8 +6,6 @@ the running task, which shows the culprit after a crash, and the position that a
 them in the same file, a crash leaves its Python traceback.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

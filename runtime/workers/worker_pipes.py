@@ -4,8 +4,6 @@ All that arrives is kept for ``ringcast logs``, and also goes on: to the submitt
 The pipes are read until they end, which may be after their worker: a subprocess can have inherited them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import codecs
 import contextlib

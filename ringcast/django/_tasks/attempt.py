@@ -1,7 +1,5 @@
 """One attempt of a task, with Django's context and signals."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import time

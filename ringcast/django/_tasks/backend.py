@@ -1,7 +1,5 @@
 """`TaskBackend`: enqueues Django's tasks as jobs, and reads their results from the store."""
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Mapping, Sequence

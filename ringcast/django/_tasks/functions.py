@@ -1,7 +1,5 @@
 """Finds the task that a stored path names. Whoever can insert a row chooses that path, so it is not trusted."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from importlib import import_module

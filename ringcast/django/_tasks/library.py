@@ -6,8 +6,6 @@ results and signals are then Django's own.
 Wagtail 7.0 and 7.2 pin backports before 0.12, which have other names and fields. The other modules use Django's.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from importlib import import_module

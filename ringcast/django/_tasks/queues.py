@@ -1,7 +1,5 @@
 """Defines the job of each queue. Each is an attribute of this module, so that worker processes can import it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Describes a job as Django's ``TaskResult``."""
 
-from __future__ import annotations
-
 import json
 import sys
 from datetime import UTC, datetime

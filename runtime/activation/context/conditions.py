@@ -4,8 +4,6 @@ Conditions are evaluated only between exclusive turns, so they never see a chang
 that is woken runs before the next turn begins, so it sees the state that made its condition true.
 """
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import Callable

@@ -6,8 +6,6 @@ that time. If both drive one device, the old `on_stop` would undo the new `on_st
 The wait is limited by the stop timeout. Only a process that is allowed to finish its call extends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Hashable

@@ -4,8 +4,6 @@ Work that calls an actor which moves simply reaches it on its next node. An acto
 work would fail although the drain lets it finish.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

@@ -18,8 +18,6 @@ Invariants: no turn begins unless the life `is_serving`. Once it `is_ending_perm
 never changes its reason.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import random

@@ -3,8 +3,6 @@
 An error's *place* says how far the call had got, and its *certainty* whether the handler may have run.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING
 

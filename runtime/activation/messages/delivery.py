@@ -3,8 +3,6 @@
 A *sent* message is one of `Context.send`. It stays in its sender's outbox until a delivery has taken effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A message is *asked* if its sender waits for a reply, and *told* if not. An ask 
 together with its number, which the caller has chosen.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -12,8 +12,6 @@ A caller is *dismissed* if it must no longer get the reply that it waits for. A 
 key.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections import OrderedDict
 from collections.abc import Callable

@@ -7,8 +7,6 @@ Messages are stored by `key_of`. A peer may send a call again, so two can have t
 stored under an *alias*, a fresh object. The aliases of a key are listed in the order of their messages.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict, deque
 from collections.abc import Iterable, Iterator
 from typing import Literal

@@ -8,8 +8,6 @@ encodes the retry's arguments again without some of the fields that have their d
 allowance is used up. A *record* is a dataclass, a struct, a model or a named tuple.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 from collections.abc import Collection, Iterator

@@ -13,8 +13,6 @@ and `served` and `advance` record the time that passes. `early` marks a refusal 
 that a retry does not lose it.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from typing import TYPE_CHECKING

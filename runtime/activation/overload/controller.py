@@ -14,8 +14,6 @@ turns. The node cannot always wait for a failure: at twice the capacity, seconds
 Only decisions that outlast a round are states. Whether a round hurries or catches up is derived for each round.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable

@@ -9,8 +9,6 @@ a token bucket does: work adds to the *excess*, and time reduces it. Below the c
 reserve absorbs the next bunch of calls.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 TOLERATED_EXCESS: Final = 0.5

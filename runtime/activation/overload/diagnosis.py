@@ -1,7 +1,5 @@
 """Says what keeps an overloaded node busy, for its log and its reports."""
 
-from __future__ import annotations
-
 from typing import Final, TypedDict
 
 from ringcast._timing.repeated_lines import repeated_lines

@@ -13,8 +13,6 @@ References:
     docs/internals/agreement.md, "Hand-off".
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from dataclasses import replace

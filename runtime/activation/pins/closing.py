@@ -10,8 +10,6 @@ If all hosts leave, the next owner's drain may end before the steps do. It then 
 which handles them as the last node.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ..messages.delivery import DeliveryAttempt, WorkflowReplyTarget

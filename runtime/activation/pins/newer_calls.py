@@ -4,8 +4,6 @@ During a deployment, an actor may stay on a node with the old code to finish its
 new code. A call that does not fit should then make the actor move, instead of failing; see `LingeringActors.gives_way`.
 """
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Sequence
 from typing import Any

@@ -4,8 +4,6 @@ A cancelled call is lost, so each gets ``drain_timeout``, as it does when its no
 turns are calls. The steps of workflows are in `running_steps`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ and so delays nothing. A step that asks another durable actor runs as an exclusi
 A *side turn* runs beside the actor's other turns. An *exclusive turn* runs alone, and is the cell's `current` one.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, NamedTuple
 

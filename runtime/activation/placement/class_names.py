@@ -3,8 +3,6 @@
 The wire name of a class that is sent by value ends in a digest that differs by process, so it must not be stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from ....actors.actor import Actor, ActorType, actor_type

@@ -4,8 +4,6 @@ The state is loaded before ``__init__`` runs. An assignment there would overwrit
 and a class attribute is hidden by the loaded state.
 """
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

@@ -24,8 +24,6 @@ References:
     The protocol documentation, "Leases".
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

@@ -4,8 +4,6 @@ A dict must be copied for that, which touches every value and blocks the loop fo
 in small lists, the *pages*. Only the list of pages is copied at once, and each page when the walk reaches it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import chain
 

@@ -4,8 +4,6 @@ Shared objects, such as locks, queues and topics, are implemented by built-in ac
 does not test for these classes: it asks for the one trait that matters to it.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ....actors.topics import TOPIC_ENDPOINT

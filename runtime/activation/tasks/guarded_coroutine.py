@@ -7,8 +7,6 @@
 * A durable actor hears of each step of the task, because that may change its state outside a turn.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import weakref

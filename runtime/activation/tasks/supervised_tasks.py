@@ -4,8 +4,6 @@ Like all tasks of an actor they are cancelled when the activation ends; `handler
 from going idle. Any other may be a library's, such as that of a connection pool, and never end.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Coroutine
 from contextvars import Context

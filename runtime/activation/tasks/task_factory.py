@@ -8,8 +8,6 @@ The application may have a factory of its own, called `inner` here, which ours t
 factory later, on top of ours, we wrap that again. So a task can pass through this code twice.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Callable

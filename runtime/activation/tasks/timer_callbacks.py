@@ -4,8 +4,6 @@ Such a callback may change the state outside a turn, so it is watched like one s
 that. The two methods are therefore shadowed on the loop object, from the first durable actor on.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any

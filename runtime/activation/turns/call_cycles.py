@@ -5,8 +5,6 @@ that a handler started carries the chain too, and may outlive its turn. So the t
 the chain is still running.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, CallCycle

@@ -6,8 +6,6 @@ A feed is none, because it may never end. Nor are `on_start` and the steps of wo
 A *side call* is a background call or a `read_only` stream. Its actor can go on answering beside it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ..messages.delivery import WorkflowReplyTarget

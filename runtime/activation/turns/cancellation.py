@@ -4,8 +4,6 @@ A call that still waits is taken out, and has certainly not run. A running call 
 handler is `cancellable` or streams; any other runs to its end. A call is identified by its reply target and its number.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -8,8 +8,6 @@ Every node copies that field into the messages that a handler sends. So the valu
 them. Clients may carry values too, so all are decoded under the limits for clients.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Generator, Iterable, Mapping
 from contextvars import Context, ContextVar, Token

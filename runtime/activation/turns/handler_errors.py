@@ -9,8 +9,6 @@ A `CancelledError` needs care, because turns run in pooled tasks. It has one of 
 In the first two cases the cancellation is withdrawn from the task afterwards, since later turns run in it too.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

@@ -3,8 +3,6 @@
 `Host.invoke` is this function, wrapped in the node's carried variables and middleware if it has any.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast

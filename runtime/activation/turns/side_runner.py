@@ -7,8 +7,6 @@ neither streams nor background calls. A background call waits if too many others
 finished.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, cast

@@ -4,8 +4,6 @@ A side turn runs in a task of its own, concurrently with others. It is *blocking
 That holds for all but streams and background calls, which may last for long.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextvars import Context

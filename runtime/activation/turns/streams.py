@@ -8,8 +8,6 @@ A *feed* is a stream whose handler has no real time limit, so that it may be qui
 to finish before their actor moves, but a quiet feed is not.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Awaitable, Callable

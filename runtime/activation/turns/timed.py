@@ -1,7 +1,5 @@
 """Times the turns of handlers: how long each takes, and how much of that it spends on the event loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Self
 

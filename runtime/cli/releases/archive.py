@@ -7,8 +7,6 @@ Both kinds share one list of rows, where only a path has a slash. So a worker of
 files, and refuses any other with an error that it reports.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ It has the application's modules that the named ones import, as a task would sen
 has all files, because code also finds modules and data by their names; `package_files` has the exceptions.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

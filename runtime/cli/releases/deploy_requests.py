@@ -14,8 +14,6 @@ One deployment at a time has a *claim* on a worker. Each of its requests renews 
 seconds, so a command that was killed does not keep the next one out.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any

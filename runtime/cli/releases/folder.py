@@ -9,8 +9,6 @@ A release counts only once it has its archive, which is written last, so a power
 the application has written or changed beside its modules are never removed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

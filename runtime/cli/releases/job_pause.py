@@ -5,8 +5,6 @@ host of an async job takes only its share of the slots, so the worker also stops
 It keeps the rest, so that they can still be enqueued.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ....actors.actor import imported_types

@@ -1,7 +1,5 @@
 """`LentSource`: reads the SQLite file of another member for a check; see `node.store_pages`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import AsyncGenerator, Mapping
 from typing import TYPE_CHECKING, Any, cast

@@ -3,8 +3,6 @@
 Hidden files and Python's caches are passed over in silence. The others that stay behind are listed with their reason.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

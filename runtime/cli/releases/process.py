@@ -3,8 +3,6 @@
 To restart, it exits with `RESTART`. Its supervisor then starts the next, and passes on its `RestartNote`.
 """
 
-from __future__ import annotations
-
 import atexit
 import json
 import os

@@ -9,8 +9,6 @@ The subprocess is the worker's own command with ``--rehearse``. It reads its *or
 It writes its result to the file that the order names, because the application may print anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -4,8 +4,6 @@ Each deployment has a higher number than those before it, even if it sends earli
 deployment.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple

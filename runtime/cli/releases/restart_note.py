@@ -4,8 +4,6 @@ The note travels through the supervisor, which also knows how the process has en
 No I/O and no clock.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from .release import CodeRelease

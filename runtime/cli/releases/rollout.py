@@ -3,8 +3,6 @@
 It keeps no state of its own. A repeated run finds the workers that have the code already, and does not restart them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

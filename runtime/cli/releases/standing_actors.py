@@ -4,8 +4,6 @@ A deployment restarts the next worker only when these are back. They may come ba
 name, so they are counted by class. Some never do, because the release has dropped them, or another member has them now.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Runs `ringcast check` for a deployment: one worker checks all classes of the release, whichever machines run them."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 from collections.abc import Mapping, Sequence

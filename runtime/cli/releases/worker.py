@@ -9,8 +9,6 @@ starts again with the release before, or with none. It also gives up a release t
 So it can always be reached by the next deployment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

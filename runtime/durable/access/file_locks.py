@@ -8,8 +8,6 @@ node to leave deletes the file.
 The nodes of one process share one descriptor, as `lock_byte` demands.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import threading

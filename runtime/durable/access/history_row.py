@@ -9,8 +9,6 @@ Old code that only runs beside the present release never gets there, and so cann
 A write that fails is given up. The history is then less complete, and a node without it can still do its work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import uuid

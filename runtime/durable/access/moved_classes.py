@@ -15,8 +15,6 @@ claimed may be of a project that has yet to run. A likeness to it refuses the cl
 because it had no chance to claim their former names. For a later class it only causes a warning.
 """
 
-from __future__ import annotations
-
 import sys
 import uuid
 from collections.abc import Iterable

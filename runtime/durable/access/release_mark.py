@@ -7,8 +7,6 @@ as a reply, which can be read without a claim. A node raises the mark when it fi
 it opens the store: a node that its cluster then refuses must not lock the members out.
 """
 
-from __future__ import annotations
-
 import uuid
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError

@@ -4,8 +4,6 @@ A turn that has run is always saved, even if its caller has given up. So the lin
 the store is overloaded, an ask that may save is refused before its turn.
 """
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Final
 

@@ -1,7 +1,5 @@
 """`Scan`: the one loop that pages through a store. A chore that knows its row reads that instead."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial

@@ -10,8 +10,6 @@ A sole user that is killed and restarted on the same machine skips the wait: a l
 (`file_locks`).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

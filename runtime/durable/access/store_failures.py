@@ -1,7 +1,5 @@
 """`StoreFailures`: counts the failed loads and saves of one node, for its report."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ringcast._timing.clock import monotonic

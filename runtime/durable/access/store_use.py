@@ -4,8 +4,6 @@ This happens before the first row is accessed. Users of a file are tracked by `f
 `server_use`. In-memory stores and custom stores are not tracked.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Sequence
 from typing import Protocol

@@ -12,8 +12,6 @@ one ends. They need not form one cluster, and claims fence them. Clusters that d
 them must say so, with ``RINGCAST_STORE_SHARED``.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

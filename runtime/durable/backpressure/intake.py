@@ -3,8 +3,6 @@
 Held work still goes ahead if its own handler causes little of that load.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Container, Hashable, Iterable
 from contextvars import Context

@@ -8,8 +8,6 @@ slots. That caller may even be a turn which holds the last connection. The wait 
 queue always advances, and such a cycle ends as it would without this queue.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Callable

@@ -1,7 +1,5 @@
 """How much stored work is admitted, and in which order. Nothing here does I/O."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter, OrderedDict
 from collections.abc import Hashable, Iterable, Iterator

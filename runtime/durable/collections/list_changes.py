@@ -4,8 +4,6 @@ A report is only a hint, and may be lost. `runtime.shared.followed` sends it, an
 It carries the list's *extent*: the prefix of its items' keys, and the range of their numbers.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from ....actors.stored import followed_in

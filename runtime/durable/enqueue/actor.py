@@ -1,7 +1,5 @@
 """The built-in actor that sends on behalf of the application."""
 
-from __future__ import annotations
-
 from ....actors.durable import DurableActor
 from ....discovery.partitions.groups import ENQUEUE_GROUP
 

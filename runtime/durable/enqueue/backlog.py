@@ -4,8 +4,6 @@ These are the messages that are put aside, those for a class that no node hosts,
 may be millions, so the owner keeps only their numbers and a sample, which it refreshes every few seconds.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import AsyncIterator, Collection

@@ -1,7 +1,5 @@
 """Runs a callback when a session commits. The memory store needs this, as it is in no database's transaction."""
 
-from __future__ import annotations
-
 import inspect
 import sys
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ Python stores a message as the outbox does. ``ringcast_send`` stores two lines o
 then the arguments. Those stay JSON until the target's node validates them, which it does at each try.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 from uuid import UUID

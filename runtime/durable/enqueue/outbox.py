@@ -6,8 +6,6 @@ handlers merely take long count towards a separate, higher limit. Those that bac
 no more is read for their class. Each class has a window of its own, and a handler with few messages may exceed it.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field

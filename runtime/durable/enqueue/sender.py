@@ -1,7 +1,5 @@
 """What `send` does on a node and on a client: it encodes a message, and inserts it on the application's connection."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any, NamedTuple

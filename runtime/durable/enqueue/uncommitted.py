@@ -1,7 +1,5 @@
 """Lists the messages that an application's open transaction has sent, for the application's own tests."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Coroutine
 from dataclasses import dataclass

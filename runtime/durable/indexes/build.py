@@ -3,8 +3,6 @@
 It holds one page of rows at a time. A build that starts again skips what is done, without reading its states.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 

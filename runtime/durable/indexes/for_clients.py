@@ -4,8 +4,6 @@ States travel in their stored form, without reminders. A class is open only thro
 alone has always meant just the handlers.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, CodecError, NotAllowed, StoreError

@@ -1,7 +1,5 @@
 """`Indexing`: connects a node's indexes to its claims and turns. Their code is imported when it is first used."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

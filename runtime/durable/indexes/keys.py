@@ -13,8 +13,6 @@ sorts first.
 The actor's own row lists the keys of its entries in the item `LIST`. Stored data depends on all of this.
 """
 
-from __future__ import annotations
-
 import base64
 import binascii
 import hashlib

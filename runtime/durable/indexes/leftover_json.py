@@ -4,8 +4,6 @@ The view itself belongs to the database's users, and would go on showing old and
 an index loses the JSON in a build. Any other drops an actor's at its next save or deletion.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, cast
 
 from ...activation.placement.class_names import stored_name

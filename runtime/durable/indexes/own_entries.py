@@ -6,8 +6,6 @@ example by reading a `functools.cached_property`. A copy takes over those record
 same, and that nobody has changed; see `decoded_records`.
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

@@ -7,8 +7,6 @@ This is no guess. If a function does nothing with its parameter but read plain f
 from any other object with those attributes. Every other function gets the whole state.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Iterable
 from types import MemberDescriptorType

@@ -13,8 +13,6 @@ since. An activation repairs its own row before it starts, and claims again if a
 fences an actor that runs, and what it has done is recorded in the rows themselves.
 """
 
-from __future__ import annotations
-
 STAMP_BYTES = 4
 NO_STAMP = bytes(STAMP_BYTES)
 _COUNTER_BYTES = 6

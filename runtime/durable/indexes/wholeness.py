@@ -11,8 +11,6 @@ A node that knows an index to be whole can tell another, if that has seen it ste
 of this is stored: after a stop of all nodes, any code may have run, and the rows are checked again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 
 

@@ -1,7 +1,5 @@
 """Shows the stored state of one keyed actor, for `ringcast state show`. It never starts the actor."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field

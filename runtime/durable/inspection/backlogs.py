@@ -1,7 +1,5 @@
 """`Backlogs`: tells operators how much stored work of each class waits on a node, for how long, and why."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple

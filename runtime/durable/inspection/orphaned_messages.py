@@ -6,8 +6,6 @@ One member answers for the whole cluster. It reads the rows that have work left 
 claims a row only to change it, because a claim would fence a sender that is just starting.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import Callable, Collection

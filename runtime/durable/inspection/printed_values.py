@@ -5,8 +5,6 @@ JSON has no dates, decimals or enums, and a shell removes the quotes around a st
 converted to the type of some *examples*: the parts that the index's entries have in the same position.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import re

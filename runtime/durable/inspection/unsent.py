@@ -5,8 +5,6 @@ enqueue, and the rows of inactive senders (see `orphaned_messages`). An entry is
 up its channel.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Iterator
 from itertools import chain, islice

@@ -4,8 +4,6 @@ A batch holds the oldest messages from one sender to one target. The target's no
 first that does not take effect.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import NamedTuple
 

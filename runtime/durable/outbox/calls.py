@@ -1,7 +1,5 @@
 """Turns the arguments of ``send(ref.method, *args, **kwargs)`` into a target, a handler and encoded arguments."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """`OutboxChannel`: the saved messages that wait for one target, and how the delivery of the oldest is going."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from itertools import islice

@@ -7,8 +7,6 @@ Each count is an item of the sender's row. Its key lies outside the range of the
 A count of 0 is not stored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container, Iterable
 
 from ..rows.row_items import RowItems, decode, encode

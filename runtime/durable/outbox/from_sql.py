@@ -4,8 +4,6 @@ Anybody who may call that function in the database can name any class and handle
 only handlers that opt in are reached, and their arguments are validated against their annotations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

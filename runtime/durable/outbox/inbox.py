@@ -10,8 +10,6 @@ The reply target of the message's envelope is its delivery attempt, whose `sende
 items cache the receipts.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ The value is a list of five fields. With carried variables it is a map, whose ke
 leads to the variables. The release before refuses a longer list, but iterates over either, so a rollback is safe.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import TYPE_CHECKING, Any, NamedTuple
 

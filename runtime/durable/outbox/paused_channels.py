@@ -7,8 +7,6 @@ never wait for a handler to end, so slow or stuck targets do not delay the other
 A channel with messages for several handlers waits in the shortest of their queues, and keeps its order.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 from collections.abc import Callable, Iterator

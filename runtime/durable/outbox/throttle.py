@@ -4,8 +4,6 @@ Thousands of outboxes may send to one actor at once. Their messages are stored a
 they queue up here, outside the mailbox, and a caller finds only a few of them ahead of it.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from contextvars import Context
 from itertools import islice

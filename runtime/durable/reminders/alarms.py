@@ -6,8 +6,6 @@ because a store answers in groups and a large group would resume in one iteratio
 A due actor whose class has too much stored work is *held* until the class's intake admits it; see `held_actors`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

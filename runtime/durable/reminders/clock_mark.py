@@ -7,8 +7,6 @@ The mark is a row whose `due` is the negated time. So every poll for reminders b
 request. Its id names no actor. Nothing is written until a clock jumps.
 """
 
-from __future__ import annotations
-
 import uuid
 from typing import TYPE_CHECKING
 

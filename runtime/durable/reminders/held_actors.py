@@ -4,8 +4,6 @@ At first it is unknown for which handler an actor is due. If the wait lasts, a t
 the actor to a queue for its handler. Each queue asks the intake for admission, so a short one passes a long one.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ Each item is a *page*, an array of up to `PAGE_SIZE` reminders. New reminders go
 deleted. The row names the pages' key prefix and the number of reminders; see `row_format`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable

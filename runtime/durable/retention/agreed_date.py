@@ -5,8 +5,6 @@ clock. `rules.agreed` then follows the majority. The witnesses' times are kept a
 stay valid if this machine's wall clock jumps. They are requested only when a save or a deletion needs them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -1,7 +1,5 @@
 """`Candidates`: the queue in which rows or receipts wait until the collector tries to remove them. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -4,8 +4,6 @@ The list is stored like an index, under the id `CHILDREN`. A child's row has an 
 entry's key begins with the child's path, and so the descendants of one actor form one range of keys.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import AsyncIterator

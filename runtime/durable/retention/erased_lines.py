@@ -1,7 +1,5 @@
 """`ErasedLines`: removes an erased actor from ``ringcast logs`` on all members, since it may have run on any."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ...transport import rpc

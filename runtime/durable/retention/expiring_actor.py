@@ -1,7 +1,5 @@
 """`ExpiringActor`: deletes one actor's state if it has expired, or else corrects the time at which it will."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ..rows.row_format import split_head

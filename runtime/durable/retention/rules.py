@@ -18,8 +18,6 @@ span starts now. An expired state counts as absent even before it is deleted. No
 has expired; see `agreed`.
 """
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Collection

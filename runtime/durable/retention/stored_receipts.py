@@ -1,7 +1,5 @@
 """Reads the receipts of many rows, with a number of requests that grows by pages and not by rows."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable, Iterator
 
 from ...stores import RemovingStore

@@ -4,8 +4,6 @@ An active actor whose state expires is stopped, and the next claim deletes the s
 and background calls, and the actor answers nothing meanwhile. If it has any, the state is deleted in a turn instead.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Each actor with a reminder has an agenda, and an entry in one of the node's. So 
 little to visit: its entries are tuples of numbers, which the collector stops tracking, and a small one has no heap.
 """
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import math

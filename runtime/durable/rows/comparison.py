@@ -4,8 +4,6 @@ Lists and dicts are encoded a few entries at a time. Any other value, such as a 
 The pieces are never stored, because a background task could change the value between two of them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterator
 from itertools import chain, islice

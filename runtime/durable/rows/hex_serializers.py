@@ -8,8 +8,6 @@ It stays in JSON mode, so the application's serializers and computed fields run 
 leave the bytes as they are, but it skips the serializers for JSON, and so would reveal what they mask.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable

@@ -7,8 +7,6 @@ the keys that it has yet to reach: values that count instead of the stored ones,
 * A `SnapshotReader` keeps the old values, and so yields the collection as it was committed when the reader was opened.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@
 write, also for values that are not models, and without importing it. Neither ever shows an object's address.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import functools

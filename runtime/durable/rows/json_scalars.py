@@ -1,7 +1,5 @@
 """Converts values without parts, such as dates, to JSON strings and numbers as pydantic does. No I/O."""
 
-from __future__ import annotations
-
 import re
 from datetime import date, time, timedelta
 from typing import Any, cast

@@ -4,8 +4,6 @@ pydantic is given only those fields of a record that have marks. It would write 
 so miss the marks of a subclass's instance. It would also reject the whole class for one type that it does not support.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools

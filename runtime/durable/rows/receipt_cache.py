@@ -4,8 +4,6 @@ A row has one receipt for each sender. It is an item outside all extents, so it 
 `outbox.inbox` uses and writes the receipts.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, cast
 
 import msgpack

@@ -1,7 +1,5 @@
 """The stored form of reminders, their due times, and the table of one actor's reminders."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 from collections.abc import Callable, Collection, Container, Iterable

@@ -14,8 +14,6 @@ The state of an application's actor is saved with a digest of its declared types
 The functions here convert between the formats by joining and slicing bytes, so the state is not encoded again.
 """
 
-from __future__ import annotations
-
 import functools
 import re
 from collections.abc import Callable, Collection

@@ -4,8 +4,6 @@ Names are JSON, which is readable and unambiguous: ``["bank.Account","ann"]``. K
 A key too long for a database index is replaced by a digest and cannot be recovered.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 from typing import Any

@@ -1,7 +1,5 @@
 """Tells from the name of a row which class, job or shared object of the application it belongs to."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ....discovery.partitions.groups import BUILT_IN

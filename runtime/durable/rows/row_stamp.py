@@ -12,8 +12,6 @@ the stamp is put where decoding loses it:
 The `CallStamp` of a reminder's arguments is another attribute of such an exception, in the reminder's own policy.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any, cast
 

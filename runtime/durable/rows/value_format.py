@@ -12,8 +12,6 @@ The name is optional, and a dict's value without any field never has it; see `St
 Any value but a scalar also has the `TypeStamp` under which it was written, or its digest.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import weakref

@@ -4,8 +4,6 @@ A row's `due` says when its actor needs an activation, but not why. It may be th
 deadline, a marker such as `AT_ONCE`, or the time at which the state expires. Only the payload gives the reason.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from typing import Any

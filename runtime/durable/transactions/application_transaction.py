@@ -15,8 +15,6 @@ cuts a connection that does not answer one of ringcast's own statements within `
 statements may take any time, so a `SilenceWatch` looks after those.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

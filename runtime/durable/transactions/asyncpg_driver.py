@@ -1,7 +1,5 @@
 """The driver for a pool of asyncpg. The handler gets one of its connections."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, cast

@@ -1,7 +1,5 @@
 """`TransactionDriver`: the port to the library of an application's transaction, and the driver for fakes."""
 
-from __future__ import annotations
-
 import abc
 import inspect
 from collections.abc import Callable, Sequence

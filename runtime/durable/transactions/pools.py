@@ -1,7 +1,5 @@
 """`ApplicationPools`: what a node keeps about the application's connection pools from one turn to the next."""
 
-from __future__ import annotations
-
 from ..backpressure.pool_queue import PoolQueues
 
 

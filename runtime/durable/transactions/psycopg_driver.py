@@ -1,7 +1,5 @@
 """The driver for an ``AsyncConnectionPool`` of psycopg. The handler gets one of its connections."""
 
-from __future__ import annotations
-
 import contextlib
 import copy
 import functools

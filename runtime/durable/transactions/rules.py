@@ -4,8 +4,6 @@ References:
     PostgreSQL documentation, "PostgreSQL Error Codes"; "Serialization Failure Handling".
 """
 
-from __future__ import annotations
-
 import enum
 import math
 import re

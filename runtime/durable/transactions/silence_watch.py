@@ -8,8 +8,6 @@ The transaction's id is not known: reading it would cost every turn a round trip
 The watch therefore keeps all transactions that could be this one, and waits until none of them is left.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Recognizes the libraries that an application brings: their pools, and their errors. It imports none by itself."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any, cast
 

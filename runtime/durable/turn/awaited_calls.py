@@ -4,8 +4,6 @@ Methods such as the ``append`` of a stored list are coroutines, and do nothing u
 is registered here. A call has *started* once its coroutine has taken its first step.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Coroutine
 from typing import Any

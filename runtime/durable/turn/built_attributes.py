@@ -9,8 +9,6 @@ are watched. Before each turn their content is recorded, and one is ahead only i
 that is too large or too opaque to be recorded counts as changed, because it could spoil later saves.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from ....actors.actor import Actor

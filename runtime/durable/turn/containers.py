@@ -5,8 +5,6 @@ elements, given as a list. Those of a dict or a record are its values, given as 
 value, such as a set or an array, has no parts here, and is treated as a whole.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import sys

@@ -7,8 +7,6 @@ before each turn, so the lists are arranged for `map` and `chain`, and it needs 
 The value belongs to the application. Whatever its classes raise here must not fail a turn, and counts as a change.
 """
 
-from __future__ import annotations
-
 import operator
 from collections import deque
 from collections.abc import Callable, Container, Iterator

@@ -8,8 +8,6 @@ Without the GIL, no state gets a cache. There, Python stops all threads whenever
 Beside a thread that computes, that takes many times as long as encoding the record.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 

@@ -7,8 +7,6 @@ after the save, unless that is late: the actor's other turns may take any time, 
 The stored reply is looked up while the call is still at the head of the mailbox, so that no later message overtakes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

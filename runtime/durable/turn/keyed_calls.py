@@ -19,8 +19,6 @@ write. Its reply is stored only with a write that the turn makes anyway. If the 
 if the handler has only saved a part of its work, an error is stored in its place.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections import deque
 from collections.abc import Sequence

@@ -9,8 +9,6 @@ Both wait a little, because the actor's next own write does most of that anyway.
 `run` to change an actor's row in a turn of their own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -5,8 +5,6 @@ that is in the same place in both. Two changes to one number or text cannot be t
 alike.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from typing import Any

@@ -7,8 +7,6 @@ holds the feature's changes for one activation. They are written with the state,
 Every method has a default that does nothing, so a feature overrides only what it needs.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING, Any, ClassVar
 

@@ -12,8 +12,6 @@ Reading a `functools.cached_property` of a nested record changes the encoding to
 the new cached value is just removed again.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import aclosing
 from dataclasses import replace

@@ -13,8 +13,6 @@ References:
     Bloom. "Space/time trade-offs in hash coding with allowable errors". CACM 1970.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections import Counter

@@ -4,8 +4,6 @@ Both searches are breadth-first and bounded, because an attribute may lead to mo
 classes, modules or the objects of ringcast and asyncio.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections import deque
 from collections.abc import Container, Iterable

@@ -4,8 +4,6 @@ When several turns share one commit, each that returns leaves a savepoint. If th
 to that savepoint instead of the last write. The shared commit holds the encoded state separately.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:

@@ -12,8 +12,6 @@ References:
     DeWitt and others. "Implementation techniques for main memory database systems". SIGMOD 1984: group commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Callable, Generator

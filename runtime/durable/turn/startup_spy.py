@@ -7,8 +7,6 @@ Every lookup of ``self.state`` then has to call that key's ``__eq__``. A descrip
 stay in the class and slow down every later turn.
 """
 
-from __future__ import annotations
-
 from ringcast.interpreter.frames import module_of_caller
 
 from ....actors.actor import Actor

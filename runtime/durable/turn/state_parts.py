@@ -9,8 +9,6 @@ failed turn has put into the state may be shared, such as a constant. Below the 
 and a changed one is *replaced* by its decoded copy.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Container
 from enum import Enum

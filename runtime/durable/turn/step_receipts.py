@@ -10,8 +10,6 @@ A limited node's keys get its name as a prefix, so a step's key changes when its
 receipt is stored without that prefix, and so is found from anywhere.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from typing import TYPE_CHECKING, NamedTuple

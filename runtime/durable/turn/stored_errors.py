@@ -10,8 +10,6 @@ Two kinds of exceptions are stored as a *stand-in*, an instance of the nearest c
 * One that is too large. It keeps the beginning of its message, and its small attributes.
 """
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections.abc import Iterator

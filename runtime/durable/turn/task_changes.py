@@ -8,8 +8,6 @@ A change to a part that the turn has changed too rests on something that may nev
 the task gets a `RuntimeError`. That is spared a turn whose write is under way, which fails only if the store does.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import Context
 from typing import TYPE_CHECKING, Any

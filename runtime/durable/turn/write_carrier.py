@@ -4,8 +4,6 @@ Usually the node's store writes a turn. But a handler may open a transaction in 
 ``context.transaction()``. The turn's write then runs on that connection, so that both commit together.
 """
 
-from __future__ import annotations
-
 import abc
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING

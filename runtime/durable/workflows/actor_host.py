@@ -4,8 +4,6 @@ The layers `history`, `replay` and `steps` see the actor only through this class
 cannot act.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ Time passes between the selection and the change. So each run is compared with t
 changes it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, cast

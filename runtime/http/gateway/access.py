@@ -1,7 +1,5 @@
 """Decides who may use the gateway, and records the decisions in the audit log."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Mapping
 from typing import Any, cast

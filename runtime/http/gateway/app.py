@@ -1,7 +1,5 @@
 """`GatewayApp`: the ASGI app. A request is authenticated, routed, authorized, validated and sent, in that order."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial

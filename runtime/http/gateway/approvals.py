@@ -4,8 +4,6 @@ The name is in the query, because both it and the run's id may contain slashes. 
 a user may reach, and who has answered.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Validation makes an object for each record and an error for each missing field, 
 of a body says little about its cost, and its values are counted first.
 """
 
-from __future__ import annotations
-
 import re
 
 from ...codec.decoded_size import too_many_values

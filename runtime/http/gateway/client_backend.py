@@ -1,7 +1,5 @@
 """`ClientBackend`: sends the gateway's calls through a `Client`."""
 
-from __future__ import annotations
-
 import asyncio
 import uuid
 from collections import Counter

@@ -1,7 +1,5 @@
 """Stops waiting for a run when the HTTP client has gone, so that the run's failure is kept for an operator."""
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections.abc import Awaitable, Callable

@@ -5,8 +5,6 @@ alone, which says nothing about the handlers. Its script takes the header, fetch
 ``main`` element of the reply. The script is a fixed file, and all that varies is escaped text.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """Puts the JSON schemas of the OpenAPI document into words and examples, for the page at ``/docs``."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

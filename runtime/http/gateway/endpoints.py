@@ -1,7 +1,5 @@
 """Reads the type hints of exposed handlers, to validate their keys and arguments and to encode their results."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import json

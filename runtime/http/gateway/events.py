@@ -1,7 +1,5 @@
 """Sends a streamed reply as server-sent events."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

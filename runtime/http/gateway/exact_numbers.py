@@ -4,8 +4,6 @@ Pydantic reads each number with a fraction as a float, before it knows the numbe
 `Decimal`, the number that it was read from is looked up in the text.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Generator
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """The JSON form of the types that the codec can send and pydantic does not know."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable, Iterable

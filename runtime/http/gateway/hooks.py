@@ -1,7 +1,5 @@
 """The types of the gateway's hooks. This module can be imported without the ``gateway`` extra."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`Invocation`: a validated request, and the interface through which the gateway sends it."""
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import json

@@ -9,8 +9,6 @@ Pydantic builds the core schema of the hint. It is rewritten where pydantic has 
 * For a large body, each collection stops at its first wrong item.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from base64 import b64encode
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Describes the gateway's endpoints as an OpenAPI 3.1 document."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import json

@@ -5,8 +5,6 @@ would keep the node from leaving. Uvicorn has flags that show its stop. Granian 
 within reach, so their signals are observed. Other servers end open responses after a time limit of their own.
 """
 
-from __future__ import annotations
-
 import functools
 import signal
 import sys

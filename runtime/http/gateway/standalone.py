@@ -1,7 +1,5 @@
 """Runs the gateway as a server of its own, on the event loop of its node or client."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Awaitable, Callable, Generator
 

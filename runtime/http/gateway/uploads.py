@@ -4,8 +4,6 @@ One user's further bodies wait unread. The total counts only bytes that have arr
 that slow senders do not hold up other users. Requests whose `authenticate` reads the body count as those of one user.
 """
 
-from __future__ import annotations
-
 import asyncio
 from weakref import WeakValueDictionary
 

@@ -1,7 +1,5 @@
 """`UserCall`: a pending call that a node makes for an HTTP user. Its replies arrive sealed, as a client's do."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -4,8 +4,6 @@ Each turn is a task with a context of its own, as on a node. The constructor, `o
 because a task group must be left in the task that has entered it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os

@@ -1,7 +1,5 @@
 """The `Context.log` of an isolated actor. Its node writes the lines, so they look like those of any other actor."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, MutableMapping
 from typing import Any, NoReturn, cast

@@ -4,8 +4,6 @@ Task groups and cancel scopes must be left in the task that has entered them, an
 each manager is held by a task of its own, and a cancellation of that task fails the actor.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack

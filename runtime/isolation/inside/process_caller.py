@@ -4,8 +4,6 @@ Each call is an operation of `own_node`, which the node makes with its own ref. 
 inherits that turn's deadline, chain and trace there.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools

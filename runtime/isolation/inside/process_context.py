@@ -1,7 +1,5 @@
 """`ProcessContext`: implements the `Context` of an isolated actor, and refuses the parts that it cannot have."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, NoReturn, cast

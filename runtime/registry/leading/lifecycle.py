@@ -10,8 +10,6 @@ An *activation* is one run of an actor on one node. A named child outlives its p
 takes it over. An unnamed child ends with it, because the next one could not find it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Mapping

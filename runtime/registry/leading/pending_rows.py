@@ -18,8 +18,6 @@ A write is *committed* when all replicas have it. A row whose next host is alrea
 straight to WRITING. Most rows are RUNNING, and have no record here, which saves memory.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 from dataclasses import dataclass

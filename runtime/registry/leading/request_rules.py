@@ -22,8 +22,6 @@ The last four requests come from the actor's host. Callers repeat a request unti
 the actor has moved. These four therefore change nothing unless the row still names their sender.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from ....actors.spawned import ParentPath

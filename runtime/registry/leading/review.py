@@ -11,8 +11,6 @@ reply could name a lost host. In each view, a partition starts in one of three p
 A partition can have very many rows, so a review is a *sweep*: a generator that may be paused at each ``yield``.
 """
 
-from __future__ import annotations
-
 import enum
 from collections import OrderedDict, deque
 from collections.abc import Callable, Generator

@@ -4,8 +4,6 @@ A host has at most one unanswered order from a leader. So it gets its actors in 
 and no faster than it can start them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from itertools import islice
 

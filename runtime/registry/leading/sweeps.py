@@ -7,8 +7,6 @@ takes time too. Other events can change the rows at each ``yield``, and a new vi
 A *flush* is a call of `Leader.flush`, which happens at most once in each iteration of the event loop.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterator
 

@@ -19,8 +19,6 @@ The view ends                   Moved       Moved    Moved     Moved  Moved
 actor's children, an END also waits until their rows are deleted.
 """
 
-from __future__ import annotations
-
 import enum
 
 from ..decisions import Effect, Moved, Reply, ReplyEffect, SpawnReply

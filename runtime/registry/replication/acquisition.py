@@ -5,8 +5,6 @@ one that was complete in the later view wins, also for the rows that it lacks, s
 keeps its own replica, fetches a newer one, or rebuilds a lost one. `view_state` draws these phases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..messages import FetchRows, Offer, OfferAck, Rows, RunningRows

@@ -4,8 +4,6 @@ A large replica travels in parts, which share one sequence number. The receiver 
 replica, so a copy that is interrupted changes nothing.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ..messages import FetchRows, Rows

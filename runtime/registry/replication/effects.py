@@ -1,7 +1,5 @@
 """The effects that `Replicas` returns for its caller to act on."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ..messages import Message

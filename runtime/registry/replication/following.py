@@ -8,8 +8,6 @@ A follower acknowledges writes only after it has been in sync in this view. So a
 complete replica, from which the next view's leader can start.
 """
 
-from __future__ import annotations
-
 from ..messages import Digests, FetchRows, Forget, InSync, Offer, Put, PutAck, Rows, Safe, WatchAmendment
 from ..rows import RegistryRow, RowId, Version
 from ..watch_log import with_changes

@@ -5,8 +5,6 @@ other zones, machines or containers, as far as there are any. The choice depends
 on it without a message.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from ....discovery.agreement.spread import domains_of, far_apart

@@ -1,7 +1,5 @@
 """The registry rows that one member stores, as one replica for each partition."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from ..messages import BATCH

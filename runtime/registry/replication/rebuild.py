@@ -8,8 +8,6 @@ The rows of the actors that were lost too cannot be rebuilt. The effect `RowsLos
 surviving actors to repair their supervision trees.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from ..messages import FetchRunning, RunningRows

@@ -7,8 +7,6 @@ In every view, a partition that this member leads goes through these phases::
           '------------- no replica is left, but actors run -> REBUILDING ---> ACQUIRED
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from dataclasses import dataclass, field

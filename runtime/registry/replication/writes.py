@@ -7,8 +7,6 @@ A write is *committed* once every follower has acknowledged it. Members that hel
 their replicas until all followers are in sync, so that the number of copies does not fall during the hand-over.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

@@ -4,8 +4,6 @@ A caller that misses a key gets a *token*, without which it cannot store what it
 the token, so a value that was computed before an invalidation is not stored after it.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import defaultdict

@@ -9,8 +9,6 @@ two ways to tell it:
   continues it. An empty dict offers nothing to compare with, and so is always watched.
 """
 
-from __future__ import annotations
-
 import builtins
 import copy
 import inspect

@@ -1,7 +1,5 @@
 """`Lru`: encoded values within a budget of bytes. It reads no clock."""
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Values stay encoded here unless a function needs them, so a node needs none of the application's code to hold them.
 """
 
-from __future__ import annotations
-
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Mapping

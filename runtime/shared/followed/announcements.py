@@ -1,7 +1,5 @@
 """Sends the announcements of followed lists from the node of their actor. A turn never waits for this."""
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the extents of followed lists from the rows of their actors, many at a time and without claiming them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 

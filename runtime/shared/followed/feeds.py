@@ -4,8 +4,6 @@ A gap between announcements shows in the items' numbers, but a lost *last* annou
 checked regularly, and more often when a loss is likely: after a new view, and after a save that got no answer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter

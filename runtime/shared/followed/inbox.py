@@ -1,7 +1,5 @@
 """`ListInbox`: one reader of a followed list, which is what `Node.follow` returns."""
 
-from __future__ import annotations
-
 import math
 from typing import TYPE_CHECKING, Any, Self, cast
 

@@ -5,8 +5,6 @@ list is *trusted* only for a short time after the last news of it. After that, a
 A *doubt* ends the trust at once. It is any sign that the copy may be wrong, such as a save that got no answer.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ A lost member cannot report what it used. The owner therefore gives all members 
 a *reserve* that it may hand out before the next checkpoint. A new owner assumes that the whole reserve was just used.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections import deque

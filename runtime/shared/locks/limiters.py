@@ -1,7 +1,5 @@
 """Rate limiters: lets a node's tasks enter in order, from the shares that `limiter_rules` hands out."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from typing import Any

@@ -16,8 +16,6 @@ A node that has served alone brings fences from a later founding when it joins. 
 is *ahead*: the view no longer yields it, so members keep an owner active, which tells each new member.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any

@@ -4,8 +4,6 @@ A view without a member is decided only after that member's lease has ended. So 
 can give its place to another task. `lock_rules` decides who gets a place.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from dataclasses import dataclass

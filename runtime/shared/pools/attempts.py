@@ -1,7 +1,5 @@
 """The attempts of one call to a pool: whether a failed one is repeated on another actor, and how the last one ends."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic

@@ -1,7 +1,5 @@
 """`DeviceRoster`: keeps the actors of a pool that wait for a device away from its calls. No I/O and no clock."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Container
 
 from ....actors.ref import ActorRef

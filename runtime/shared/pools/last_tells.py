@@ -5,8 +5,6 @@ view shows the node as leaving. So the node asks each member whether it has that
 queued for them. The answer follows those tells on the connection.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ Only one batch of requests is on its way at a time. Until the owner acknowledges
 entries and watches have changed. So at most one change waits for each entry, however long the owner is unreachable.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from typing import Any

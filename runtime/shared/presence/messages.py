@@ -13,8 +13,6 @@ The owner's notices:
 * ``[VERDICTS, name, verdicts]`` says for the id of each applicant whether it was admitted.
 """
 
-from __future__ import annotations
-
 CHANGE = "change"
 WATCH = "watch"
 UNWATCH = "unwatch"

@@ -1,7 +1,5 @@
 """The state machine of the owner of some presences: it collects the entries, and sends them to the watchers. No I/O."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ..roll_call import Entry, Rules

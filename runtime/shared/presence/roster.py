@@ -1,7 +1,5 @@
 """A member's copy of the entries of one name, and what each of its readers has yet to take. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from .messages import Changes

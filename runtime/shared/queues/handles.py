@@ -1,7 +1,5 @@
 """`QueueHandle`: the implementation of the public `Queue`, whose docstrings state the full contract."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 from collections.abc import AsyncIterator, Callable, Mapping

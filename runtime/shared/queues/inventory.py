@@ -5,8 +5,6 @@ An owner stores its queue's `Counts` with each change. Once the queue has items,
 row for that, so it disturbs no owner, not even one of a cluster that it has yet to find.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

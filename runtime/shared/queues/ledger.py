@@ -23,8 +23,6 @@ Every ledger's head may have these fields:
 ===========  ========================================================================
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection

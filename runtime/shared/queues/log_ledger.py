@@ -14,8 +14,6 @@ A cursor hands out messages in order. It stops at a message that waits for its b
 a message which a subscriber still holds. A subscriber without a cursor keeps its position itself, and holds nothing.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from dataclasses import dataclass, field

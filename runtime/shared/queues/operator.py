@@ -8,8 +8,6 @@
 All but the first name the ``queue``, and whether it is ``durable``. Any member passes them on to the queue's owner.
 """
 
-from __future__ import annotations
-
 import json
 from typing import TYPE_CHECKING, Any
 

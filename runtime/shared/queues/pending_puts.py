@@ -7,8 +7,6 @@ Each producer has its own ``max_waiting``, so a queue can be full for one put an
 therefore kept apart by that *limit*, and those that may have room overtake the others.
 """
 
-from __future__ import annotations
-
 import asyncio
 import heapq
 import itertools

@@ -21,8 +21,6 @@ has one try left after a loss, is therefore isolated: a node gets one such item 
 only if the item was isolated, or the only one that its node held.
 """
 
-from __future__ import annotations
-
 import hashlib
 import math
 from bisect import bisect_left, insort

@@ -5,8 +5,6 @@ exposed actor, so all limits for clients apply. `AuthorizationGuard` checks each
 ``<topic>.subscribe`` or ``<queue>.put``, by the last word of the handler's name.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Sequence

@@ -1,7 +1,5 @@
 """Hands the messages of a topic that reach a node to all of the node's inboxes."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any

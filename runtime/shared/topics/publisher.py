@@ -4,8 +4,6 @@ Each such node has an `Outlet` with one batch under way. A batch is repeated unt
 the receiver discard duplicates and count gaps. Messages for a node that does not answer are kept up to a bound.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import deque

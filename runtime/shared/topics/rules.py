@@ -8,8 +8,6 @@ A publishing node numbers its messages within a *stream*. A confirmation carries
 the subscriber counts what it misses.
 """
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from ..roll_call import Entry, MemberState, Rules

@@ -10,8 +10,6 @@ activation. To follow the actor, its `Terms` are recorded where the next activat
 On a kept topic the position has to follow too. So an actor that names no cursor gets one of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import itertools

@@ -1,7 +1,5 @@
 """Topics whose messages are not stored: the handle, its inboxes, and the node's service that connects them."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

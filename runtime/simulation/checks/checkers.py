@@ -3,8 +3,6 @@
 A checker records violations and raises at the end, because a node would catch an exception raised earlier.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from ....discovery.member import Identity, View

@@ -3,8 +3,6 @@
 `RowChecker` checks the order in which the store's claims and writes take effect.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 import random

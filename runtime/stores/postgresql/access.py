@@ -11,8 +11,6 @@ References:
     PostgreSQL documentation, "ALTER DEFAULT PRIVILEGES"; "Row Security Policies"; "pg_policies".
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple, cast
 
 import asyncpg

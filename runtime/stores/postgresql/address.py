@@ -12,8 +12,6 @@ References:
     PostgreSQL documentation, "Parameter Key Words", "Environment Variables".
 """
 
-from __future__ import annotations
-
 import os
 import re
 import ssl

@@ -14,8 +14,6 @@ References:
     PostgreSQL documentation, "TOAST"; "default_toast_compression".
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import asyncpg

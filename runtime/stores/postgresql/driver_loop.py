@@ -4,8 +4,6 @@ Giving asyncpg an IP address instead would not do. It needs the host's name to v
 that route by the name in the TLS handshake, and to find a password in ``.pgpass``.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

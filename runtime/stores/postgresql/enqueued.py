@@ -1,7 +1,5 @@
 """Reads the enqueued messages in a PostgreSQL store, and creates the function ``ringcast_send``."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager

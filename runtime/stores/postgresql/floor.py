@@ -6,8 +6,6 @@ which none was removed does not pay for it. A claim inserts neither a payload no
 alone the rows that a restore loads.
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import asyncpg

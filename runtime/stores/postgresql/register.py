@@ -8,8 +8,6 @@ A pooler in session mode does not refuse a connection, but lets it wait. So ther
 while whenever a request has been given up for want of its own.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Awaitable, Callable

@@ -7,8 +7,6 @@ every table on the path for theirs. What applications name in SQL, ``ringcast_se
 A missing row looks like a new actor. So nothing is guessed between two stores, and no node adds a second one.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from ringcast.errors import ConfigError

@@ -8,8 +8,6 @@ References:
     PostgreSQL documentation, "Reliability"; "Synchronous Replication"; "Schemas", on the right to create in `public`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from typing import Any, cast

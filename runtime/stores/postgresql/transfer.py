@@ -4,8 +4,6 @@ One repeatable-read transaction is the snapshot, and does not hold up nodes that
 settings, so a pooler may be in between. A source is only read, so it may be a standby.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import AsyncGenerator, Generator

@@ -10,8 +10,6 @@ References:
     PostgreSQL documentation, "CREATE VIEW", on updatable views; "Rules and Privileges".
 """
 
-from __future__ import annotations
-
 from typing import Any, cast
 
 import asyncpg

@@ -1,7 +1,5 @@
 """Connections to Redis, handed out in the order in which callers ask."""
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 from typing import Any

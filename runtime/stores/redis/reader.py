@@ -4,8 +4,6 @@ Every change of a row's items raises its version. So a row is read between two l
 and again if they differ. Only plain read commands are used, so a user with ``+@read +@connection`` is enough.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncGenerator, Iterator
 from typing import Any

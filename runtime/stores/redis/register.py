@@ -1,7 +1,5 @@
 """A register in Redis: one key, which the store's count of writes does not cover."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

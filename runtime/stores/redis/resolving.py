@@ -3,8 +3,6 @@
 The driver takes a connection class, but no resolver. These classes hand it a socket that is already connected.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from typing import Any, cast

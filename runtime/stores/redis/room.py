@@ -11,8 +11,6 @@ References:
     Redis documentation, "Scripting with Lua", on execution under low memory.
 """
 
-from __future__ import annotations
-
 from ..interfaces import Write
 
 __all__ = ["room_for_claim", "room_for_write"]

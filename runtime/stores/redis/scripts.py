@@ -17,8 +17,6 @@ References:
     Redis documentation, "Scripting with Lua", on atomicity and on keys.
 """
 
-from __future__ import annotations
-
 from ..interfaces import AFTER_ARCHIVE, ARCHIVE
 from ..item_ranges import RANGE_BYTES_MAX, RANGE_ITEMS_MAX
 from ..patched_payloads import PatchedPayload

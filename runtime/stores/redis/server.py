@@ -7,8 +7,6 @@ References:
     Redis documentation, "INFO", "Redis persistence", "Key eviction".
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

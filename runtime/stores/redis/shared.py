@@ -4,8 +4,6 @@ A register must not wait for the application's event loop, and the store is used
 lives on a thread of its own, from the first command until all who have used it are closed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Callable, Coroutine

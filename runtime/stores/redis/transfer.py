@@ -10,8 +10,6 @@ Replies are written without their expiry, which waits in the hash `_EXPIRIES` un
 reply could vanish between being written and being read back.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import uuid

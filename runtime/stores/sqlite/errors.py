@@ -1,7 +1,5 @@
 """Advice for SQLite's error messages."""
 
-from __future__ import annotations
-
 import sqlite3
 from pathlib import Path
 

@@ -12,8 +12,6 @@ References:
     SQLite documentation, "Write-Ahead Logging", "WAL File Format" and "PRAGMA synchronous".
 """
 
-from __future__ import annotations
-
 import contextlib
 import random
 import sqlite3

@@ -5,8 +5,6 @@ first. One `stat` call is usually enough, because only checkpoints modify the ma
 changed, the marks in the header decide (`mark`).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -25,8 +25,6 @@ References:
     with `read_start`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

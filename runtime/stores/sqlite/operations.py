@@ -3,8 +3,6 @@
 The statements must work on SQLite 3.24. In particular they cannot use `RETURNING`, which needs 3.35.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """A register for an SQLite store: a small file beside the database, so that it does not wait for the saves' lock."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import os

@@ -3,8 +3,6 @@
 One read transaction is the snapshot. In WAL mode it does not hold up nodes that write.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Creates the SQL views of the SQLite store; see `sql_views`."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from ..sql_views import JSON_ITEM, literal, quoted, rows_with

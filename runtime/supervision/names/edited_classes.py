@@ -5,8 +5,6 @@ actor would keep its name and its device, although the cell has overwritten the 
 As with arguments, it stays while another running process asks for it.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

@@ -10,8 +10,6 @@ A limited node may not call members. So two senior members send it the names of 
 Only the names that something looks for are listed: those of classes that can also be keyed, or are sent by value.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

@@ -8,8 +8,6 @@ If the keyed actor was there first, the spawn raises. A declared child cannot, b
 its whole tree down. So the keyed actor is deactivated instead, as it is if the two start at the same moment.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING, Any

@@ -4,8 +4,6 @@ It restarts if its arguments differ, and moves if its node no longer fits. `wish
 For a child, only its parent asks, so the parent's first spawn of the name on each node decides.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ Restarting it instead would discard its memory, perhaps at each pass of a loop. 
 use ``spawn`` to get or create an actor.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, WrongArguments

@@ -11,8 +11,6 @@ Wishes are not replicated. A process whose wish is not in force asks all members
 whenever a member has gone. The actor's node takes the change only if nobody has made another one meanwhile.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
 from typing import TYPE_CHECKING

@@ -4,8 +4,6 @@ Invariant: each step makes its group more even, or leaves that as it is and make
 steps come to an end, and a settled cluster makes none.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ No move is necessary, so any doubt postpones it: the members have just changed, 
 A node without such actors runs no task and asks nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial

@@ -7,8 +7,6 @@ There the actor is *on trial*. If its start fails, it moves back with its mailbo
 failure. The return is no trial, so an actor that can start nowhere fails in the usual way.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context
 from dataclasses import replace

@@ -4,8 +4,6 @@ An actor that its node does not bring back may still be spawned again by its par
 logged only if it is still missing a while after the node has rejoined.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from functools import partial

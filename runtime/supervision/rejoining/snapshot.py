@@ -1,7 +1,5 @@
 """A snapshot of a fenced node's actors, and the rules for which of them it restarts after rejoining."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from dataclasses import dataclass, field

@@ -14,8 +14,6 @@ A spawned actor's origin is stored as the claim id of its registry row:
 ``<call> @<generation>:<time>``. If a node has brought the actor back, `` by <node> <incarnation> merged`` follows.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections import deque

@@ -1,7 +1,5 @@
 """What a supervisor knows about one of its children."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Hashable
 from dataclasses import dataclass

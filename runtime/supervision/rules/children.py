@@ -38,8 +38,6 @@ References:
     Erlang/OTP. "Supervisor Behaviour", and the reference manual of ``supervisor``.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from itertools import chain, takewhile

@@ -7,8 +7,6 @@ References:
     Waldspurger, Weihl. "Stride Scheduling: Deterministic Proportional-Share Resource Management". 1995.
 """
 
-from __future__ import annotations
-
 import heapq
 import random
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Each says which method of `SupervisedChildren` is to be called afterwards. A chi
 runtime uses actor refs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Restart intensity: a limit on the number of restarts in a time window."""
 
-from __future__ import annotations
-
 from collections import deque
 
 

@@ -4,8 +4,6 @@ A supervisor may have 100,000 children, and one event must not block the event l
 searched by bisection, and a child that no longer needs its step stays in its list until it is reached and skipped.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterator
 from itertools import islice

@@ -1,7 +1,5 @@
 """`ChildRoster`: the records of one supervisor's children, in start order and by name."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterator
 from typing import Any
 

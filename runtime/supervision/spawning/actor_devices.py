@@ -4,8 +4,6 @@ The leader of an actor's row first *reserves* a device on some node, which keeps
 it when its cell is created, and has it until that cell, its clean-up and its processes are gone.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -7,8 +7,6 @@ Each node decides from its own views, and only about a member that it has seen g
 whose rows it holds. The latter covers an actor that waits for a node, or runs on one of the release before.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from functools import partial
 from typing import TYPE_CHECKING

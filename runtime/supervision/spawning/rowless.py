@@ -7,8 +7,6 @@ The registry finds a child's parent, and ends a lost tree, by the parent's row. 
 before it spawns its first child that has one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import enum
 from typing import TYPE_CHECKING, Any

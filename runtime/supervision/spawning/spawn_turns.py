@@ -1,7 +1,5 @@
 """Lets one node's `LeastLoaded` spawns take turns, so that each counts the actors of those before it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

@@ -3,8 +3,6 @@
 `trees.child_side` carries the order out on that node.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

@@ -7,8 +7,6 @@ An actor with a row is placed by the row's leader, which hashes its key. So it g
 host. If that host has gone by then, the leader simply chooses another.
 """
 
-from __future__ import annotations
-
 import os
 from typing import TYPE_CHECKING, NamedTuple
 

@@ -6,8 +6,6 @@ may *expect* it for a short while, so that children which move together start in
 A parent `orders_children` if it declares them or restarts them in groups.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, cast

@@ -4,8 +4,6 @@ That child may be looking up a sibling, which would be a deadlock. So the lookup
 answered at once. Any other lookup is too, if the messages that it overtakes cannot be meant to change its answer.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Generator
 from typing import TYPE_CHECKING

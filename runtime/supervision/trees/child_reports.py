@@ -4,8 +4,6 @@ If the supervisor has ended or does not know the child, the child becomes an *or
 until a parent claims it again. A child that has started without a row ends instead.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from typing import TYPE_CHECKING

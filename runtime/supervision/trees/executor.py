@@ -8,8 +8,6 @@ not start it again. `call_host_of` follows a child that moves, and returns None 
 `children.stopping` are the children whose start and stop the rules are waiting for.
 """
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, cast
 

@@ -9,8 +9,6 @@ messages have been waiting starts before its turn. Nor may slow starts add up to
 the later siblings down. So the wait for a turn has a limit, also without messages.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """Finds the node of a child or of a supervisor, and sends requests that follow it when it moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

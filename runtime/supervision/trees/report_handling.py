@@ -1,7 +1,5 @@
 """On a supervisor's node: gives its children's events to the rules, and records which declared children are over."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, cast
 
 from ringcast._timing.clock import monotonic

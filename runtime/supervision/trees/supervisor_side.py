@@ -1,7 +1,5 @@
 """Manages a supervisor's children when the supervisor starts, stops or moves."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from functools import partial

@@ -13,8 +13,6 @@ record on two backups, which hand it over as they do a watch (`backups`).
 A request's *origin* identifies it in the log of deliberate stops, so that a stop can cancel it on every node.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterable
 from dataclasses import replace

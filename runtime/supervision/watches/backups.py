@@ -18,8 +18,6 @@ over the watch itself if the new owner is limited.
 The RPC methods `WITNESS` and `UNWITNESS` store and delete records.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable
 from dataclasses import replace

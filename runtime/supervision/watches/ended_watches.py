@@ -9,8 +9,6 @@ another node only in a later view, so none of the watches that it begins there i
 the same node and in the same view. That node then takes the view out of the end, and the others never hear of it.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Iterable

@@ -12,8 +12,6 @@ Two things are handed over: a keyed actor's watch, and a keyed actor's request t
 | since | the view in which the watch began | ``-1 - view``, for the view in which the request was made |
 """
 
-from __future__ import annotations
-
 import json
 import math
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ An actor's watch stays in the table until its `on_terminated` begins. So a notic
 with the watch, and is delivered again if it leaves the mailbox without a turn.
 """
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any

@@ -5,8 +5,6 @@ so a watch that registers anew after the stop would notice nothing. Such a watch
 has if the stop came in a later view than the watch began in, or if a notice to its lost node was never acknowledged.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections import Counter, OrderedDict

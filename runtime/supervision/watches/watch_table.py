@@ -1,7 +1,5 @@
 """The watches that the actors and the application code of one node hold."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable

@@ -6,8 +6,6 @@ Members accept replies from a limited node, but no notices of an actor's end. Th
 limited node with the RPC method `END_OF`.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

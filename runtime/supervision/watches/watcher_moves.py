@@ -8,8 +8,6 @@ A spawned watcher restores its watches from its row. Its leaving node only passe
 happen during the move, which nobody else remembers.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

@@ -4,8 +4,6 @@ A watch of application code stays on its node. If the cluster removes that node,
 stops that it has missed, once the node has rejoined.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable

@@ -1,7 +1,5 @@
 """Turns a worker process into a Dask scheduler or a Dask worker."""
 
-from __future__ import annotations
-
 import asyncio
 import importlib
 import logging

@@ -3,8 +3,6 @@
 A generator is advanced only on the caller's thread: it may block, or use something that is bound to that thread.
 """
 
-from __future__ import annotations
-
 import concurrent.futures
 import itertools
 import math

@@ -4,8 +4,6 @@ Dask pickles its tasks itself, and by default it shuffles through a folder on th
 machine would find that folder empty, and go on without its rows. So all tasks that use one folder run on one node.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from typing import Any, cast

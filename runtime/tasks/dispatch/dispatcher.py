@@ -1,7 +1,5 @@
 """`Dispatcher`: the interface through which `submit`, `map` and executors use a node or a client."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import Any, Protocol

@@ -1,7 +1,5 @@
 """The arguments with which `ProcessPoolExecutor` describes its workers."""
 
-from __future__ import annotations
-
 import hashlib
 import math
 import operator

@@ -1,7 +1,5 @@
 """`MapRun`: reads the items of one `map` as they are needed, and collects their outcomes for the reader."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools

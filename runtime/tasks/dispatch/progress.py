@@ -1,7 +1,5 @@
 """`Progress`: shows how far a map is, as a bar on a terminal and as log lines elsewhere."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import TYPE_CHECKING, ClassVar

@@ -5,8 +5,6 @@ broken connection loses nothing. A channel belongs to one incarnation of each of
 view no longer has that pair. The engines therefore deal with a single failure: the loss of a peer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextvars
 from collections import deque

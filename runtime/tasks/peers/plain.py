@@ -4,8 +4,6 @@ A node always talks to its own workers in pickles that it has made itself. Betwe
 name that the runner has declared with `task`, and values are encoded as in actors' messages.
 """
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any
 

@@ -5,8 +5,6 @@ sets the options. For credentials and `authorize`, the module takes the place of
 its method, and the key is `TASK_KEY`. Arguments and results are sealed, as those of a client's calls are.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`Relay`: the `Dispatcher` of a client or a limited node, which asks a member to submit each task; see `exposed`."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import threading

@@ -4,8 +4,6 @@ Such a worker belongs to its hold, and not to the pool's idle ones. It serves on
 the same code.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """`RunningChunk`: watches one chunk while a worker runs it, and enforces its cancellation and its timeout."""
 
-from __future__ import annotations
-
 import asyncio
 
 from ringcast._timing.clock import monotonic

@@ -6,8 +6,6 @@ If that is a success, the device *rests* for the function, and then gets one tas
 the function fails everywhere, nothing rests.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from dataclasses import dataclass

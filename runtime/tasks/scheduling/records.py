@@ -3,8 +3,6 @@
 A map of a million numbers creates no object per task: consecutive tasks share one `Span`.
 """
 
-from __future__ import annotations
-
 import bisect
 import copy
 from collections import deque

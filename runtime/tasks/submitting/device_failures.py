@@ -1,7 +1,5 @@
 """`DeviceFailures`: keeps a submitter's tasks off broken devices, and their retries from waiting in vain for others."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """`Orders`: packs what a member submits, and turns a chunk into an order."""
 
-from __future__ import annotations
-
 import itertools
 import pickle
 from contextvars import ContextVar

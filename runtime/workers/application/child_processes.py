@@ -4,8 +4,6 @@ Unless such a child is forked from the worker itself, it has neither the modules
 first gets an `Importer` with those modules, and then its target and arguments with the script's code by value.
 """
 
-from __future__ import annotations
-
 import pickle
 import runpy
 from collections import ChainMap

@@ -1,7 +1,5 @@
 """`Importer`: imports a submitter's modules from the source that it has sent."""
 
-from __future__ import annotations
-
 import contextlib
 import linecache
 import os

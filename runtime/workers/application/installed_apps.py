@@ -10,8 +10,6 @@ Many images install their libraries from files too. A compiled library such as N
 so it is compared only among the nodes that have its wheel for the same platform.
 """
 
-from __future__ import annotations
-
 import contextlib
 import csv
 import functools

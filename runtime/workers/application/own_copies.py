@@ -4,8 +4,6 @@ A file may be edited after its import, and often is if the submitter runs in the
 module is taken early: when a node starts, and after each such task.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from importlib.machinery import ModuleSpec, PathFinder

@@ -5,8 +5,6 @@ count, and those that an ``import`` statement in any of them names, since it may
 module is read once, and again when it is reloaded, so an edit reaches the workers when it reaches the submitter.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import hashlib

@@ -1,7 +1,5 @@
 """`NodeConfig.job_memory`, in a job's process: has it watched during each request, and lets errors name the option."""
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 

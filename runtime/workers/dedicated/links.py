@@ -15,8 +15,6 @@ While all members have ``split_brain="continue"``, two copies of an actor are al
 not suspended, and a revocation lets their running calls finish. Jobs follow the three steps in every mode.
 """
 
-from __future__ import annotations
-
 import asyncio
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable

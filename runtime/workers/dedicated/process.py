@@ -1,7 +1,5 @@
 """`Launcher` starts dedicated workers, and `DedicatedProcess` is the node's end of the conversation with one."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 import sys

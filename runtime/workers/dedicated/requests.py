@@ -5,8 +5,6 @@ payload. Plain tuples are used because they pickle several times faster than cla
 release, and the node removes all files.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Generator, Iterable

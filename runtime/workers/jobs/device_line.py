@@ -1,7 +1,5 @@
 """`DeviceLine`: the part of a node's `JobLine` in which jobs wait for a device, and not for one of its processes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """Runs jobs in threads of the node, for ``NodeConfig(inline_jobs=True)``. A test's mocks then apply to them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import inspect

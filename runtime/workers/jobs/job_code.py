@@ -5,8 +5,6 @@ A database engine among them cannot be copied. The worker therefore imports the 
 cannot be imported, such as a script's, is sent by value.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Iterator

@@ -4,8 +4,6 @@
 A job with a `Device` waits for that instead, in the `DeviceLine`, and takes none of the turns.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass

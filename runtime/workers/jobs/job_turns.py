@@ -5,8 +5,6 @@ take turns, and a function that has been passed over for `PASSED_OVER_MAX` goes 
 order. When all processes are busy, a function without a running job gets an extra one.
 """
 
-from __future__ import annotations
-
 from collections import Counter, OrderedDict
 from collections.abc import Collection, Mapping
 from itertools import takewhile

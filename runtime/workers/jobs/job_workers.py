@@ -4,8 +4,6 @@ An attempt first gets a `Reservation`, and then runs in it. Everything that must
 happens in the first part: waiting for a turn, starting a process, the initializer, and importing the job.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

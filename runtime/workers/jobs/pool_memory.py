@@ -4,8 +4,6 @@ It lets the default pool grow as `PoolSize` decides, and logs the largest job wh
 kernel may then kill the whole container, and that line is the only trace of the cause.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

@@ -10,8 +10,6 @@ and a young process is expected to become as large as the others. While the usua
 first jobs of a burst, no spare is offered.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass

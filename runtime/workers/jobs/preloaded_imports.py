@@ -4,8 +4,6 @@ A worker takes the node's environment, import path, working directory and log le
 application after that. Here the imports come first, so what they change of these is recorded, and applied again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import importlib
 import logging

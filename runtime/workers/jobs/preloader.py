@@ -6,8 +6,6 @@
 Whenever it does not, the process comes from the bare server, and imports the application by itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import multiprocessing
 import pickle

@@ -4,8 +4,6 @@ The application's code shares the process with that socket, and may write to it 
 descriptor. A frame therefore has a mark and a checksum, so that the node never unpickles or waits for such bytes.
 """
 
-from __future__ import annotations
-
 import pickle
 import struct
 import zlib

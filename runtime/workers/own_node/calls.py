@@ -5,8 +5,6 @@ streams that are open are limited in number, and no request is read while the pr
 replies are files, usually in shared memory, so calls wait while the process has not loaded too many bytes of those.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections.abc import Callable

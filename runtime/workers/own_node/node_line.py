@@ -4,8 +4,6 @@ A worker process has a `WorkerLine`, a thread of the node a `ThreadLine`, and a 
 worker imports this module, so it imports next to nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar, copy_context
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol

@@ -6,8 +6,6 @@ apply: its deadline, call chain, trace, carried variables and commit. A carried 
 value instead.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from contextvars import Context, copy_context

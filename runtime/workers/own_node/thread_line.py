@@ -1,7 +1,5 @@
 """`ThreadLine`: the calls that a thread makes with `own_node`, through a node of its own process."""
 
-from __future__ import annotations
-
 import asyncio
 import concurrent.futures
 import contextlib

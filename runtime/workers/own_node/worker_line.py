@@ -11,8 +11,6 @@ Even a tell waits for its reply, which says that the node has accepted it. That 
 puts a thread's tells in front of its result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import math

@@ -1,7 +1,5 @@
 """`ArraySharing`: joblib's rule, under which large NumPy arrays are stored once and arrive read-only."""
 
-from __future__ import annotations
-
 import sys
 import weakref
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """`CarriedValuePacker`: packs the values of ``Node(carry=…)`` for a task or for a call of an isolated object."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any

@@ -1,7 +1,5 @@
 """Serialization of task functions: when a cached pickle is still valid, and what travels by value."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import os

@@ -9,8 +9,6 @@ except for what an initializer has set up.
 The stamps are extra entries in cloudpickle's own structures, so other loaders see an ordinary pickle.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hashlib
 import itertools

@@ -5,8 +5,6 @@ Workers never import a script, so they make a stand-in for a variable that a scr
 Code in the node's own process, as in a simulation, gets the node's variable.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import importlib

@@ -8,8 +8,6 @@ neighbours. Of two that do so at once, at least one sees the other. A claim only
 renewed is simply ignored, and every failure here means that the node fetches the value itself.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import time

@@ -5,8 +5,6 @@ share them, and whoever renames one has it. It is reused only if no neighbour ha
 Only the node keeps spares, because its event loop must remove them again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

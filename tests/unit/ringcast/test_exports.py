@@ -9,11 +9,12 @@ import ast
 import functools
 import importlib
 import importlib.util
+import inspect
 import re
 from collections.abc import Iterator
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
-from typing import get_args
+from typing import Any, get_args
 
 import pytest
 
@@ -208,3 +209,28 @@ def test_only_released_options_count_runs_under_another_name_than_tries() -> Non
 
 def test_the_type_of_keys_can_be_joined_with_none() -> None:
     assert type(None) in get_args(importlib.import_module("ringcast.types").ActorKey | None)
+
+
+def callables_of(exported: object) -> Iterator[Any]:
+    """Yield a function, or a class and its methods. `mock.create_autospec` reads the private ones too."""
+    if inspect.isfunction(exported):
+        yield exported
+    for cls in exported.__mro__ if isinstance(exported, type) else ():
+        if cls.__module__.startswith("ringcast"):
+            yield cls
+            for member in vars(cls).values():
+                if inspect.isfunction(function := getattr(member, "fget", None) or getattr(member, "__func__", member)):
+                    yield function
+
+
+@pytest.mark.parametrize("module", PUBLIC)
+def test_the_signature_of_every_public_callable_can_be_read(module: str) -> None:
+    """Annotations that name an import for type checkers must stay text, or `inspect.signature` raises."""
+    imported = pytest.importorskip(module, exc_type=ImportError)
+    unreadable: set[str] = set()
+    for one in (one for name in exports(module) for one in callables_of(getattr(imported, name))):
+        try:
+            inspect.get_annotations(one)
+        except NameError:
+            unreadable.add(one.__module__)
+    assert unreadable == set(), "add `from __future__ import annotations` to each"

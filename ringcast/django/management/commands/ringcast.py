@@ -1,7 +1,5 @@
 """``manage.py ringcast``: the `ringcast` command, with the project's settings."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import sys

@@ -1,7 +1,5 @@
 """`BorrowedStore`: the store of a node that uses the SQLite file of another member."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

@@ -4,8 +4,6 @@ Each message gets a *ticket* when the program makes it, and tickets increase. Of
 actor, only that with the lowest ticket may be sent. It makes way once it is sent, so the calls still overlap.
 """
 
-from __future__ import annotations
-
 import asyncio
 from bisect import bisect_left, insort
 from itertools import count

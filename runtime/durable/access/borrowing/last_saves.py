@@ -4,8 +4,6 @@ A borrower that stays can wait for the lender's return. On one that leaves, each
 run again. The lender asks them, because the view shows a departure late, and never those of all members.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Final
 

@@ -5,8 +5,6 @@ limited, that its file is the one that was opened, and that the file has this no
 then also registers as a user of the borrower's rows, so that another cluster on its machine is refused them.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections import OrderedDict

@@ -4,8 +4,6 @@ A node that starts during the lender's absence learns of it from the other membe
 data_dir. Without either, it cannot tell the cluster from one that has never had a store.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final

@@ -3,8 +3,6 @@
 Requests arrive in batches. All of a batch are begun in one tick of the loop, so that they share a commit.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Callable, Mapping, Sequence

@@ -12,8 +12,6 @@ just before the power failed. So a call to a durable actor gets an *automatic* o
 While a message waits to be sent, the later ones to its actor wait behind it; see `held_messages`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import Awaitable, Generator

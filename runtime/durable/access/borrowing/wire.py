@@ -4,8 +4,6 @@ A request is the name of a store's method with its arguments. Records travel as 
 a pair of a result and a failure, one of which is None.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, cast
 

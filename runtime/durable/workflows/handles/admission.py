@@ -1,7 +1,5 @@
 """`RunAdmission`: checks that a call of a workflow can become a new run, and encodes the call for the store."""
 
-from __future__ import annotations
-
 from dataclasses import astuple
 from typing import TYPE_CHECKING
 

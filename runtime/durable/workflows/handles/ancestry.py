@@ -1,7 +1,5 @@
 """Reads from the store which workflows a run is a child of. A change of many runs must not treat them as unrelated."""
 
-from __future__ import annotations
-
 import contextlib
 from typing import TYPE_CHECKING
 

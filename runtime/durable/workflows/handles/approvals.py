@@ -4,8 +4,6 @@ Whoever starts a run must not be able to approve it. So only full members and op
 anybody else, one without ``expose=True`` is as if it did not exist.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple

@@ -5,8 +5,6 @@ a full mailbox while the run goes on. So at a busy actor it is saved with the ru
 still lets the earlier messages go ahead unless they take long, since one may be a signal that the run must see first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from contextvars import Context

@@ -3,8 +3,6 @@
 The engine's internal records, such as timers, are not shown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import zip_longest
 from typing import Any

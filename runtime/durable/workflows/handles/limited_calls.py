@@ -1,7 +1,5 @@
 """Checks a call of a workflow with ``concurrency=`` before it becomes a run, and delays the answer to ``start``."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -14,8 +14,6 @@ A run *has a handle* if it was begun with ``start``, or if its workflow has ``ke
 A limited node that hosts actors also finds the children of workflows, whose parents may have moved to it.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, CodecError, RunCancelled, UnknownRun

@@ -1,7 +1,5 @@
 """Answers the requests of a `RunHandle` that have one reply: ``status``, ``steps`` and ``cancel``. Each is a turn."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING, Any
 

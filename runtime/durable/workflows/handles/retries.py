@@ -3,8 +3,6 @@
 Each function adds to the open transaction, and raises `ValueError` with the reason if the run cannot be retried.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ..history.archive import ArchivedRun, items_under, stored_records

@@ -4,8 +4,6 @@ Values are written as pydantic would write them, so secrets stay masked and excl
 cannot be written that way is not shown at all, and neither is the reason, which might quote it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 

@@ -6,8 +6,6 @@ either: one that allows the operation ``cancel`` must not let a user skip a refu
 A message's reply target shows who has sent it. An `IdempotentCall` wraps those of calls with an idempotency key.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, Unreachable

@@ -4,8 +4,6 @@ That turn does not run the workflow. It saves the call as a new run, or finds th
 already has. The run gets its execution once the write has succeeded, and the actor is free for its next message.
 """
 
-from __future__ import annotations
-
 import math
 import os
 from typing import TYPE_CHECKING, Any

@@ -15,8 +15,6 @@ if only its outcome is left. A live run's *feed* holds the events that its steps
 change of the run.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import AsyncGenerator, Callable, Iterable

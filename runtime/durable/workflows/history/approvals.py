@@ -10,8 +10,6 @@ The note decides. It leaves `PENDING` exactly once, in a turn of the actor, so a
 While it is pending, it has an entry in the index of its actor's class. The entries sort from the oldest to the newest.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ From its expiry on, a run is treated as unknown. Some time later a node finds it
 items without activating the actor.
 """
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 

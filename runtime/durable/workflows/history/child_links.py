@@ -3,8 +3,6 @@
 It is stored as a mark, which no replay reads.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from .format import NOTE_ORDER, decode, encode

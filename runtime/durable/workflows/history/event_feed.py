@@ -1,7 +1,5 @@
 """`EventFeed`: takes the items that the steps of one run emit, and wakes its followers. `event_log` has the rules."""
 
-from __future__ import annotations
-
 import asyncio
 import weakref
 from typing import TYPE_CHECKING, Protocol

@@ -13,8 +13,6 @@ at that moment. A follower that comes back with a position beyond the cut contin
 own for each of the tagged steps, before that step's next item.
 """
 
-from __future__ import annotations
-
 import re
 import zlib
 from collections.abc import Iterable, Iterator, Sequence

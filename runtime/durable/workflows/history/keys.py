@@ -18,8 +18,6 @@ expiry. These begin with ``!``, as the name of no index of an application does.
 Stored data depends on all of these formats.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads the runs that have not ended from their actor's row."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ A durable actor that a workflow's step has asked stores its reply as a *receipt*
 receipt names the asking actor's row, and the key of the step's record there, which is ``<run's key>:<step id>``.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 

@@ -1,7 +1,5 @@
 """Rewinds a history, so that an operator's retry runs some of its steps again. No I/O and no clock."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Iterable
 

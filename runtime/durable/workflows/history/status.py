@@ -13,8 +13,6 @@ during a crash. So a crash is counted in advance, before a running run is resume
 shown that it is harmless.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Any
 

@@ -4,8 +4,6 @@ That happens when the actor fails, or loses track of its row. Its next activatio
 records the result from here instead of calling the step a second time.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Moves a run into the archive, in the write that ends it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple

@@ -10,8 +10,6 @@ limits double with each further crash: they cost little after an unrelated crash
 attempt.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable

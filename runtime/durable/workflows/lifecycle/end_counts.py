@@ -1,7 +1,5 @@
 """Counts the end of a run: a failure for its class, and any end in the node's `EndedJobs` if it has a queue."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from .....actors.messages import concurrency_of

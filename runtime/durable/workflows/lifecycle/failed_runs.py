@@ -4,8 +4,6 @@ Such runs wait for a retry or a deployment. Their row stays due, so each new own
 them. When that activation goes idle, the node keeps this list, and its polls skip the row until the membership changes.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol

@@ -4,8 +4,6 @@ The request is saved first, as a cancellation with a mark. So if the node crashe
 next activation ends it.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

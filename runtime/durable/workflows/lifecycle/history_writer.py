@@ -8,8 +8,6 @@ Each change is a function that stages something. A cell that is no longer sound,
 row, can save nothing more.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import Context

@@ -5,8 +5,6 @@ being sent to nobody. Cancelling an ask normally takes it out of the mailbox, bu
 its run.
 """
 
-from __future__ import annotations
-
 import math
 from contextvars import Context
 from typing import TYPE_CHECKING

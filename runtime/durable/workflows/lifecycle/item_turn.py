@@ -3,8 +3,6 @@
 Most steps end with such a write. It runs no handler, so it needs no task, and no copy of the state to roll back to.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 

@@ -1,7 +1,5 @@
 """`NodeServices`: what the workflows of one actor need from their node. `NodeWorkflows` implements it."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Protocol
 
 from .failed_runs import FailedRunsOfNode

@@ -1,7 +1,5 @@
 """Tells whether a child workflow has outlived its parent, as it does when the parent's actor is erased."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ..history.format import header_key_of

@@ -8,8 +8,6 @@ When a write has cleared a run's ``is_queued``, the runner gives that run an exe
 default, lets runs execute side by side.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from .....actors.messages import Message, Overlap, run_options

@@ -1,7 +1,5 @@
 """The write with which a run continues as new. Its header, its callers and its place in its queue stay as they are."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from ..history.format import cancellations

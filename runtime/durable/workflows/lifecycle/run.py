@@ -1,7 +1,5 @@
 """`WorkflowRun`: one call of a workflow, as an active actor holds it in memory."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 

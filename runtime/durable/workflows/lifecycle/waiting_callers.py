@@ -5,8 +5,6 @@ otherwise kept for an operator. So an ask stops counting when its deadline has p
 when its caller's node has left the cluster. None of these stops the run.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Names do not show that, so a *statement* is known by the place in the code that calls the step.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Hashable
 from typing import NamedTuple
 

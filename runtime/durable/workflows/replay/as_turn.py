@@ -1,7 +1,5 @@
 """`AsTurn`: tells the runtime whose code a block is, by setting the context variable of the running turn."""
 
-from __future__ import annotations
-
 from .....actors.turn import Turn, running_turn, set_turn
 
 

@@ -7,8 +7,6 @@ Nothing is stored for this. The run does not end before each child has saved its
 replay reaches the same steps, and sends the requests again.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import TYPE_CHECKING
 

@@ -1,7 +1,5 @@
 """`IdleTracker`: tells whether an execution does nothing but wait, so that its run may be suspended and evicted."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import Generator, Iterable

@@ -1,7 +1,5 @@
 """Interrupts the work of one step, without cancelling the handler whose task runs it."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

@@ -9,8 +9,6 @@ callback whose context is that of a workflow between its steps goes to that work
 loop as always. Tasks and futures remain those of the real loop, so a handler can still await anything.
 """
 
-from __future__ import annotations
-
 import asyncio
 from contextvars import Context, copy_context
 from typing import Any, Protocol

@@ -11,8 +11,6 @@ fraction: that of a step which a deployment has inserted into the run's past, an
 without waiting for the store.
 """
 
-from __future__ import annotations
-
 import heapq
 import math
 from collections.abc import Callable

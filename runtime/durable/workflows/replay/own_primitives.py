@@ -7,8 +7,6 @@ so their constructors are wrapped, from the first workflow on. Outside workflow 
 A run may also make an event and then hand it to others, as with ``self.waiters[id] = event``. A search finds that.
 """
 
-from __future__ import annotations
-
 import asyncio
 import functools
 

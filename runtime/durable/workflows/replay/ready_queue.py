@@ -6,8 +6,6 @@ tell when that is. So `loop_interceptor` diverts the workflow's callbacks into t
 the queue is empty.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Callable

@@ -4,8 +4,6 @@ An execution continues until it would start its next steps, or has returned. The
 must get exactly as far from the history alone.
 """
 
-from __future__ import annotations
-
 from ..history.records import SLEEP
 from .active_step import HELD, OPEN, ActiveStep
 from .execution import Execution

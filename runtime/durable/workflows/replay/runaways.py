@@ -4,8 +4,6 @@ After an eviction each step raises `CancelledError` at once, so that the handler
 with a bare ``except`` would swallow that for ever, without once letting the event loop run, and so freeze the node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from typing import Any

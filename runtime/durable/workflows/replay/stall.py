@@ -15,8 +15,6 @@ has changed the handler, and the engine must infer how. It tries these explanati
 `StrictStallRules` neither inserts nor skips, and blocks the run instead.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from typing import TYPE_CHECKING, NamedTuple

@@ -9,8 +9,6 @@ library. But steps do have names. As soon as a task reaches a recorded step, it 
 its old self again.
 """
 
-from __future__ import annotations
-
 # A path is a number with one digit in this base for each level of the tree. Both constants are part of stored data.
 _BASE = 1_000_003
 _MODULUS = 2**61

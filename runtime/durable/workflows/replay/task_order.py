@@ -11,8 +11,6 @@ shadowed in the module `asyncio.tasks`, from the first workflow on. Outside work
   iterate as if each task still had its old hash.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass

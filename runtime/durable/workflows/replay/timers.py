@@ -8,8 +8,6 @@ A deployment or a new Python can shift both. So a timer *claims* the record of i
 other respects. When the replay comes to a record that no timer has claimed, it looks for one with the same delay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 from collections.abc import Callable

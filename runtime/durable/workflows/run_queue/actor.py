@@ -1,7 +1,5 @@
 """The built-in actor that gives a queue a row and one owner."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from .....actors.durable import DurableActor

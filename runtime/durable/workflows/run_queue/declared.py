@@ -1,7 +1,5 @@
 """What this node's code says about the queue, the group and the priority of a run."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 from .....actors.concurrency import group_and_priority

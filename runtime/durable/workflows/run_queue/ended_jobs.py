@@ -4,8 +4,6 @@ The counts are only in memory, so they cost a job no write, and are lost with th
 ``concurrency=`` count as the jobs of its queue.
 """
 
-from __future__ import annotations
-
 import statistics
 from bisect import bisect_left
 from collections import Counter, deque

@@ -1,7 +1,5 @@
 """Reads from the store what has become of a ticket. That activates no actor, and no stale activation can answer."""
 
-from __future__ import annotations
-
 import enum
 from typing import TYPE_CHECKING
 

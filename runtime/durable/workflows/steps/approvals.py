@@ -1,7 +1,5 @@
 """`Context.approval`: the step that waits for a person's answer. `history.approvals` has the rules."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import TYPE_CHECKING
 

@@ -5,8 +5,6 @@ but only until it is next replayed, and so could decide differently afterwards. 
 to the copy, so that fails the step, unless the method has returned, stored or sent the copy.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 from collections.abc import Callable

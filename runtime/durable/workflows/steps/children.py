@@ -1,7 +1,5 @@
 """Passes the cancellation of a run on to a child workflow, for ``cancel(children=True)``."""
 
-from __future__ import annotations
-
 from ringcast.errors import RingcastError, UnknownRun
 
 from .....actors.run_handle import cancel_child

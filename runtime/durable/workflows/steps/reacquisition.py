@@ -9,8 +9,6 @@ each other. What ends such a pause depends on the block:
   what it holds instead, and is replayed again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import math

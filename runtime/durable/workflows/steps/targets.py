@@ -1,7 +1,5 @@
 """Tells what a step calls, which decides how the step is made to take effect once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any

@@ -1,7 +1,5 @@
 """`TryScope`: what surrounds the application's code during one try of a step."""
 
-from __future__ import annotations
-
 from ringcast.interpreter.event_loop import running_loop
 
 from .....actors.call_limits import LimitedCalls, limited_calls

@@ -1,7 +1,5 @@
 """The steps that wait for a time or for a condition on the actor's state: `Context.sleep` and `Context.until`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
