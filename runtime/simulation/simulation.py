@@ -561,8 +561,6 @@ class Simulation:
         participant = driver._participant if driver is not None else None
         return participant._agreement.generation_state if participant is not None else None
 
-    council_of = lineage_state_of
-
     def hopeless(self) -> list[str]:
         """Return the machines whose generation has permanently lost its quorum, which no node can know.
 
