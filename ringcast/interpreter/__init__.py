@@ -5,4 +5,6 @@ same from one Python to the next. Each use of them lies behind a function of thi
 that supporting a new Python means reading this folder. The package knows nothing of actors or nodes.
 
 README.md lists every private name and every patch.
+
+Rejected: doing without them. Local asks would take four times as long without inline turns.
 """

@@ -3,6 +3,13 @@
 Nodes with one secret and one cluster name form a cluster. A node has the secret of its *project*, so that two
 checkouts on one machine stay apart. One that names its cluster, or a store on a server, has the *user's* secret
 instead, with which a service meets its next release in another folder.
+
+The running nodes of a node's project come first, because a script or a worker without the store would otherwise form a
+second cluster without an error.
+
+Rejected: a cluster name from the folder, which would change the default store's file when the folder moves. Refusing
+the second project, which would stop two unrelated scripts. The user's secret for a node on a SQLite file, with which a
+copied checkout would join the original, because the copy of the file has the same id.
 """
 
 import contextlib

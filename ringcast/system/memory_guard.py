@@ -4,6 +4,13 @@ The worker cannot watch itself, because a call into C may hold the interpreter l
 server measures it, and they have a socket for that. The worker sends its limit as digits before it runs the
 application's code, and `PAUSE` afterwards. The server sends `BEYOND` or `WITHIN` whenever the worker crosses the limit,
 and repeats a signal in between. The signal's handler takes the message, so each crossing raises only one error.
+
+The node does not measure either, because its loop can be busy. The cost is that no allocation is ever refused, so a job
+cannot catch the error of a single huge one.
+
+Rejected: `RLIMIT_DATA`, which counts reserved addresses. Under it, small jobs crash or hang in common libraries, also
+if it moves with each measurement. Only killing, which runs no `finally`. A cgroup for each process, which containers
+may not create.
 """
 
 import atexit

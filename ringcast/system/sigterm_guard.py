@@ -13,6 +13,12 @@ A report has two parts:
 The application sees `SIG_DFL` in place of that handler. Otherwise it might set none of its own, or call this one from
 its own and be killed. The signal is neither ignored nor blocked, because subprocesses would inherit that. Windows has
 no such signal.
+
+The cost is that code which restores the handler that it found is unprotected until its job or call ends. Avoiding that
+would take a patch of `signal.signal`.
+
+Rejected: asking whether the node is leaving, because uvicorn first finishes its requests. `signal.set_wakeup_fd`, which
+asyncio and trio take over, and which does not say whether the job has a handler of its own.
 """
 
 import contextlib

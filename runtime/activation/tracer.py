@@ -2,6 +2,8 @@
 
 A hook only watches: a traced call takes the same path as any other. The context of a span crosses nodes as text, in the
 *trace field* of a message. A *cause* is the tracer's own record of the span that a later turn's span follows.
+
+Rejected: subclasses of the cell, the host and the router, which give traced calls a separate path.
 """
 
 from collections.abc import Awaitable, Callable

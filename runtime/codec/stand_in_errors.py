@@ -5,6 +5,9 @@ that has not imported a package cannot name its classes, so `except` and ``resta
 stand-in has the same name and bases, and is sent on under that name.
 
 Only a *bare* class, which adds no behaviour to its bases, gets one. Its sender describes it in a *lineage*.
+
+Rejected: importing in a thread for every error, which still costs the memory, and delays the actor's restart. A
+stand-in for every class, which would lack its methods.
 """
 
 import copyreg

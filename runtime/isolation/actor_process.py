@@ -4,11 +4,14 @@ A turn on the node lasts until the process has replied, even if it is cancelled.
 so that the handler cleans up before the next turn begins.
 
 A handler that blocks cannot be cancelled. Its process is killed if the handler is past its own timeout, or if the
-activation has to end. It is not killed merely because its caller has left.
+activation has to end. The process confirms a cancellation, so one whose loop still runs gets time to clean up.
 
 For a handler that has been answering at once, the node waits without leaving for its event loop. That costs less than
-the trip through the loop, and the replies to a burst of calls then leave the node together. Sending the queued calls
-ahead would be faster still, but they could no longer be cancelled, expire, or outlast a failure.
+the trip through the loop, and the replies to a burst of calls then leave the node together.
+
+Rejected: sending the queued calls ahead. That would be faster still, but they could no longer be cancelled, expire, or
+outlast a failure. Killing the process whenever its call is cancelled, which would let any reader that leaves a stream
+unload a model.
 """
 
 import asyncio

@@ -1,6 +1,11 @@
 """`StandIn`: what a cell has in place of an isolated actor. Its hooks and handlers are those in the actor's process.
 
 So the rest of the runtime treats the activation like any other.
+
+The node keeps the mailbox, and forwards one turn at a time. Supervision, placement, deadlines, middleware and load
+shedding then need no rules of their own.
+
+Rejected: a whole node in each process, which would take part in membership, and start a hundred times more slowly.
 """
 
 from collections.abc import Awaitable, Callable

@@ -2,6 +2,8 @@
 
 Jobs get their slots in batches. Started together, they would also compute together, and each step of any other
 call would wait for the whole batch. So a job starts only once the loop has had time for the previous one.
+
+Rejected: smaller batches for all jobs, which would cost the cheap ones their shared writes.
 """
 
 import asyncio

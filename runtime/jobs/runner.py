@@ -5,6 +5,11 @@ at once. So results and starts share writes, the more the busier the node is.
 
 For a plain function, the runner asks for processes before it asks for jobs. It keeps *places* in the node's `JobLine`,
 where the functions take turns, and its room is the number of those whose turn has come.
+
+A process would stand idle through a commit for each job. So for brief jobs, the runner takes one further job for each
+process, and hands it back unless it starts soon. A declared limit is never exceeded.
+
+Rejected: starting a job before its holder is saved, after which a crash could not be counted against it.
 """
 
 import math

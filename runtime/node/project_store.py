@@ -5,7 +5,13 @@ to have together. It does not say whose rows are whose, and a copy would run eac
 may have data there stays on it, and *claims* each class and shared object before it uses one. The first claim holds.
 A node that names that file claims too, but is never refused: the setting is what decides.
 
+A new folder beside one that remains may be a copy or the next release. Only a symbolic link that has led to the other
+tells them apart. Without one, the node starts empty and warns.
+
 Here a *name* is that of a durable class in its rows, or stands for a shared object, as ``queue 'mails'`` does.
+
+Rejected: giving the shared file whole to the first project, after which the others would start empty. A file in the
+project's folder, which would be committed, copied with the checkout, and deleted with it.
 """
 
 import contextlib

@@ -11,6 +11,10 @@ The sweep also reports the calls and tells that have used much of their time, fr
 
 A route's `ask_load` and `tell_load` are those estimates of how long a message would wait, and are None without
 overload. A route or a call whose `link` is None is local. `CHECK`, `UPDATE` and `SHORT` are estimated costs of work.
+
+A timeout can fire one period of the sweep late. ``@handler(timeout=…)`` uses a real timer.
+
+Rejected: a timer or heap entry for each call. Almost none expires, and it adds noticeably to a few microseconds.
 """
 
 import asyncio

@@ -6,6 +6,9 @@ credential may be connected to several members. So only the actor's node can enf
 The calls of one credential through one gateway form a *line*, and keep their order. A held call has returned its
 credit, so that the gateway's other calls to the same actor pass it. The gateway's `client_calls` and
 `client_in_flight_bytes` bound a line, and its bytes count towards the link's backpressure.
+
+Rejected: an estimate at the client's own node, which knows neither the application's validators nor the credential's
+other connections. Reporting the time back to it, because megabytes of calls are on their way by then.
 """
 
 from collections import OrderedDict

@@ -10,6 +10,12 @@ If a block cannot be made, or the receiver cannot open it, all its bytes go thro
 
 An array is in its block from the moment it is packed, and the receiver maps it. Bytes, text and pickles are copied in
 and out. A thread makes the long copies, so that small messages pass meanwhile, as they do between pieces.
+
+A sender must copy an array anyway, so that a later change does not reach the receiver. The simulator has no blocks,
+because its faults are those of the network.
+
+Rejected: Unix sockets without TLS, which still copy twice and would need their own authentication. Delivering with the
+announcement, which saves a round trip, but could deliver a block that was reused after its connection had ended.
 """
 
 import asyncio

@@ -37,7 +37,7 @@ PAGES = [ROOT / "README.md", ROOT / "SECURITY.md", ENTRY_PAGE, *sorted(DOCS.rglo
 MANUAL = sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
 FOLDER_PAGES = sorted(
     str(page.relative_to(ROOT))
-    for part in ("discovery", "runtime", "ringcast/interpreter", "ringcast/security")
+    for part in ("discovery", "runtime", "ringcast/interpreter")
     for page in (ROOT / part).rglob("README.md")
 )
 LIMIT = 60.0
@@ -344,7 +344,8 @@ def test_every_variable_is_described() -> None:
     code = "".join(f.read_text() for part in ("runtime", "ringcast/security") for f in (ROOT / part).rglob("*.py"))
     code += (ROOT / "ringcast/testing.py").read_text()
     described = set(re.findall(r"RINGCAST_\w+", (DOCS / "reference/configuration.md").read_text()))
-    assert described == set(re.findall(r'"(RINGCAST_\w+)"', code))
+    for_child_processes = {"RINGCAST_GROUP", "RINGCAST_TEST_DATA", "RINGCAST_REMOVED_SECRET"}  # only ringcast sets them
+    assert described == set(re.findall(r'"(RINGCAST_\w+)"', code)) - for_child_processes
 
 
 def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -> None:
@@ -431,7 +432,7 @@ async def _nodes_and_a_client_meet(tls: Certificates, credential: Path) -> None:
 
 
 def test_counts_that_the_security_page_names_exist() -> None:
-    table = (ROOT / "ringcast/security/README.md").read_text().partition("| Counter | Counts |")[2].partition("## ")[0]
+    table = (DOCS / "reference/security.md").read_text().partition("| Counter | Counts |")[2].partition("## ")[0]
     named = set(re.findall(r"`(\w+)`", table))
     assert named
     code = "".join(file.read_text() for part in ("runtime", "discovery") for file in (ROOT / part).rglob("*.py"))

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 TESTS = Path(__file__).resolve().parents[1]
-PAGES = (TESTS.parent / "docs/operations/security.md", TESTS.parent / "ringcast/security/README.md")
+PAGES = (TESTS.parent / "docs/operations/security.md", TESTS.parent / "docs/reference/security.md")
 
 
 def listed_sections(list_name: str) -> dict[str, list[str]]:

@@ -6,6 +6,8 @@ The values are sent at the end of a message's trace field::
 
 Every node copies that field into the messages that a handler sends. So the values pass through nodes that do not know
 them. Clients may carry values too, so all are decoded under the limits for clients.
+
+Rejected: a new field in every frame and envelope, which all calls would pay for.
 """
 
 import contextlib

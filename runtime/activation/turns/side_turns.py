@@ -2,6 +2,11 @@
 
 A side turn runs in a task of its own, concurrently with others. It is *blocking* if exclusive turns must wait for it.
 That holds for all but streams and background calls, which may last for long.
+
+At ``mailbox`` running background calls, the next one stays at the head of the queue, so order and backpressure work as
+for any message. ``context.turn()`` goes ahead of the queue, so running calls can still finish.
+
+Rejected: refusing that call, which would drop tells. A second queue, which would break the order of a sender's calls.
 """
 
 import asyncio

@@ -7,6 +7,12 @@ it, and restarts with it.
 A release becomes the folder's current one only once a node has started with it. If it fails before that, the worker
 starts again with the release before, or with none. It also gives up a release that keeps crashing; see `restart_note`.
 So it can always be reached by the next deployment.
+
+A worker joins before it hosts. That needs no second way to find the cluster, and also covers a node that wakes from
+sleep.
+
+Rejected: asking the members before the join, which cannot know that it has heard all. Reloading modules, which leaves
+old objects.
 """
 
 import asyncio

@@ -2,6 +2,11 @@
 
 Each call is an operation of `own_node`, which the node makes with its own ref. One that belongs to the running turn
 inherits that turn's deadline, chain and trace there.
+
+Calls, timers and log lines share the socket of the turns, so all of them reach the node before the result of their
+turn. The process writes with blocking calls, because a handler may block right after it has sent something.
+
+Rejected: the socket and threads of `own_node`, with which a result could overtake a `submit` or a timer.
 """
 
 import asyncio

@@ -8,4 +8,8 @@
 * `sent_jobs` takes in what applications have sent, `schedule` adds the scheduled jobs, `outgoing` delivers follow-ups
   and wakes workflows, and `expiry` removes what is no longer kept.
 * `owner` runs all of that on the one node that writes the row, and enters it in the `directory`.
+
+Rejected: a table of jobs without an owner. It would be a little faster, but needs an implementation for each store, a
+new grant for `send`, and a ledger anyway for the stores that users write. An actor for each job, or for the ledger,
+because the cell, the turn and the outbox cost more than the queue.
 """

@@ -3,6 +3,9 @@
 A removed item must not be delivered from memory, even if the announcement of its removal is lost. So a node's copy of a
 list is *trusted* only for a short time after the last news of it. After that, a reader has to wait for a check.
 A *doubt* ends the trust at once. It is any sign that the copy may be wrong, such as a save that got no answer.
+
+Rejected: a stream from the actor, which breaks at each move. A topic alone, which loses messages. A reader that fetches
+from the store needs no buffer, never slows the actor, and can resume on any node.
 """
 
 import math

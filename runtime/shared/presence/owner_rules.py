@@ -1,4 +1,8 @@
-"""The state machine of the owner of some presences: it collects the entries, and sends them to the watchers. No I/O."""
+"""The state machine of the owner of some presences: it collects the entries, and sends them to the watchers. No I/O.
+
+Rejected: a replicated set on every node, as in Phoenix's Tracker, which needs its own heartbeats and clocks. With an
+owner, the cluster's view says who is gone. The cost is that changes pause while the owner moves.
+"""
 
 from typing import Any, NamedTuple
 

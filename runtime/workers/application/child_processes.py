@@ -2,6 +2,9 @@
 
 Unless such a child is forked from the worker itself, it has neither the modules that were sent nor the script. So it
 first gets an `Importer` with those modules, and then its target and arguments with the script's code by value.
+
+Rejected: making `fork` the default, after which a child cannot use CUDA, and `set_start_method` raises. A folder with
+the sources, which would separate a module from the data files beside this machine's copy.
 """
 
 import pickle

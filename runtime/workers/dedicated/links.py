@@ -13,6 +13,9 @@ over meanwhile, so the third step waits for longer.
 
 While all members have ``split_brain="continue"``, two copies of an actor are allowed anyway. Isolated objects are then
 not suspended, and a revocation lets their running calls finish. Jobs follow the three steps in every mode.
+
+Rejected: killing the processes at the first step. Only killing them at the third, which lets two copies run for up to a
+lease period.
 """
 
 import asyncio

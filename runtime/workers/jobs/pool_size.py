@@ -8,6 +8,12 @@ would leave a tenth of the memory free. The extra processes of `JobTurns` count 
 A process reaches its size only while its first job runs. So the next check waits until the newest one has *settled*,
 and a young process is expected to become as large as the others. While the usual size itself still rises, as in the
 first jobs of a burst, no spare is offered.
+
+A page that forks share counts once, and a further process is expected to add only what the others do not share with
+their server. Whatever the pool's size, the node announces twice its cores as slots.
+
+Rejected: always one process for each 128 MiB, which would slow small jobs that fit. Announcing the present size, which
+would change the view with each process.
 """
 
 import math

@@ -3,4 +3,12 @@
 * `node_line` describes a call as an operation, and `operations` carries that out on the node.
 * A process sends `call_frames` from its `worker_line` to the node's `calls`.
 * A thread of the node has a `thread_line`.
+
+The node makes each call with its own refs, in a copy of the context of the handler or job that waits. Rights,
+deadlines, traces and commits therefore need no rules of their own. A worker opens the socket for this at its first
+call, so one that never calls pays nothing. Each tell waits for the node's answer, which is all the flow control.
+
+Rejected: pipelined tells, which need credits, a barrier before each result, and late errors. Nested tasks, because a
+waiting task would have to give up its slot, and processes would grow without a bound. A blocking `Node`, which a node
+on a thread already is.
 """

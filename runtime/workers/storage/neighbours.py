@@ -6,6 +6,9 @@ hard link to it. Each node then removes only its own link, and none depends on t
 Before a node fetches a value from another machine, it puts a *claim* into its folder, and then looks for those of its
 neighbours. Of two that do so at once, at least one sees the other. A claim only saves a copy, so one that is not
 renewed is simply ignored, and every failure here means that the node fetches the value itself.
+
+Rejected: the blocks of actors' messages, which have no name. They can be opened only while their writer lives, and a
+task's result outlives its worker. A store process for each machine, which someone would have to start and supervise.
 """
 
 import contextlib
