@@ -1,7 +1,6 @@
 """Opens, reads, writes, syncs and replaces files, where the systems differ in how."""
 
 import contextlib
-import mmap
 import os
 import stat
 import sys
@@ -23,7 +22,6 @@ __all__ = [
     "flush_to_disk",
     "open_file",
     "open_to_read",
-    "private_memory",
     "read_at",
     "read_start",
     "remove",
@@ -190,11 +188,3 @@ def copy_permissions(descriptor: int, like: Path) -> None:
         os.fchmod(descriptor, stat.S_IMODE(found.st_mode) & 0o666)
         if os.geteuid() == 0:
             os.fchown(descriptor, found.st_uid, found.st_gid)
-
-
-def private_memory(size: int) -> mmap.mmap:
-    """Return a buffer of which only the written pages take memory, and which a forked child does not share."""
-    if sys.platform == "win32":
-        return mmap.mmap(-1, size)
-    else:
-        return mmap.mmap(-1, size, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)

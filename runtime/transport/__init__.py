@@ -14,7 +14,7 @@ The wire format, which other releases share. Read this first:
 The connection:
 
 * `connection` reads and writes, for the link that `receiver` describes. `dial` is the connecting side's handshake.
-* `large_sender` schedules the pieces, `large_messages` tracks each message, and `large_reads` avoids copying them.
+* `large_sender` schedules the pieces, and `large_messages` tracks each message.
 * `offers` passes the large parts through shared memory instead, if the peer is on this machine.
 * `tensor_gate` holds the first tensor back while PyTorch is imported.
 

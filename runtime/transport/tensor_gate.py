@@ -22,7 +22,7 @@ class TensorGate:
         self._on_open: Callable[[list[bytes]], None] | None = on_open
         self._held: list[bytes] = []
 
-    def holds(self, data: bytes | memoryview, unscanned: int) -> bool:
+    def holds(self, data: bytes, unscanned: int) -> bool:
         """Return whether a read has to wait. Its first `unscanned` bytes are known to begin no frame."""
         if not self._held:
             if not _TENSOR.search(data, unscanned):
@@ -31,7 +31,7 @@ class TensorGate:
                 self.open()
                 return False
             import_in_thread(TORCH).add_done_callback(lambda _: self.open())
-        self._held.append(bytes(data))
+        self._held.append(data)
         return True
 
     def open(self) -> None:
