@@ -1,9 +1,12 @@
 """Repository conventions that no linter checks."""
 
+import ast
 import importlib
+import importlib.util
 import re
 import subprocess
 import tomllib
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -58,6 +61,44 @@ def test_everything_exported_is_documented() -> None:
 )
 def test_pure_modules_exist(module: str) -> None:
     importlib.import_module(module)
+
+
+def run_time_imports(node: ast.AST, package: str) -> Iterator[str]:
+    """Yield the modules, and the names in them, that some code imports outside `if TYPE_CHECKING`."""
+    if isinstance(node, ast.ImportFrom):
+        module = importlib.util.resolve_name("." * node.level + (node.module or ""), package)
+        yield module
+        yield from (f"{module}.{alias.name}" for alias in node.names)
+    elif isinstance(node, ast.Import):
+        yield from (alias.name for alias in node.names)
+    elif not (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"):
+        for child in ast.iter_child_nodes(node):
+            if not isinstance(child, ast.expr):
+                yield from run_time_imports(child, package)
+
+
+@pytest.mark.parametrize(
+    ("contract", "expected"),
+    [
+        ("The programming model has no import circle", {("naming", "pickler")}),
+        ("Each layer of an activation knows those below it", {("host", "cell")}),  # It runs downwards.
+    ],
+)
+def test_the_imports_that_a_contract_exempts_are_for_annotations(contract: str, expected: set[tuple[str, str]]) -> None:
+    [options] = [one for one in LAYERS["tool"]["importlinter"]["contracts"] if one["name"] == contract]
+    exempt: dict[Path, set[str]] = {}
+    for line in options["ignored_imports"]:
+        importers, imported = line.split(" -> ")
+        pattern = importers.removeprefix("ringcast.").replace(".", "/").replace("**", "**/*")
+        for file in ROOT.glob(f"{pattern}.py"):
+            exempt.setdefault(file, set()).add(imported)
+    assert exempt
+    found: set[tuple[str, str]] = set()
+    for file, modules in exempt.items():
+        package = ".".join(["ringcast", *file.parent.relative_to(ROOT).parts])
+        imported_modules = modules.intersection(run_time_imports(ast.parse(file.read_text("utf-8")), package))
+        found |= {(file.stem, module.rpartition(".")[2]) for module in imported_modules}
+    assert found == expected
 
 
 def test_no_module_has_a_vague_name() -> None:
