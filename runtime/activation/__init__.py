@@ -24,7 +24,7 @@ the parts of a cell or a host are handed their owner, and name its type.
   client shares with a host.
 * `pins` keeps single keys on this node although the ring gives them to another.
 * `cell` starts turns, `draining` works through a mailbox, and `cell_state` has what they work on.
-* `interfaces` and `tracer` are the protocols through which this package calls the layers above it.
+* `interfaces` and `tracer` are the protocols through which this package calls the services.
 * `context` is what the application's code sees: `Context`, timers, explicit turns and conditions. `middleware` wraps
   its handlers.
 * `lifecycle` starts and ends one activation. `overload` refuses calls that would be late.

@@ -21,11 +21,13 @@ from .messages.mailbox import Mailbox
 from .placement.ownership import NOT_ADMITTED
 
 if TYPE_CHECKING:
+    from ..supervision.rules.children import SupervisedChildren
+    from ..supervision.spawn_state import SpawnState
     from .cell import Cell
     from .context.conditions import WaitingConditions
     from .context.explicit_turn import TurnRequest
     from .host import Host
-    from .interfaces import ChildrenPort, ProcessPort, SharedCommitPort, SpawnStatePort, TransactionPort
+    from .interfaces import ProcessPort, SharedCommitPort, TransactionPort
     from .lifecycle.lifespan import Lifespan
     from .messages.idempotency import IdempotentCall
     from .overload.backlog import MailboxBacklog
@@ -138,9 +140,9 @@ class CellState(Mailbox):
 
         # ---- supervision ----
         # The actors that this actor supervises.
-        self.children: ChildrenPort | None = None
+        self.children: SupervisedChildren | None = None
         # The arguments and the parent of a spawned actor; None for a keyed one.
-        self.spawn_state: SpawnStatePort | None = None
+        self.spawn_state: SpawnState | None = None
 
     @property
     def is_registered(self) -> bool:

@@ -9,7 +9,7 @@ trusted. A node with a valid certificate that has no such list is *unrestricted*
   `slow_handshakes` and `certificate_renewal`.
 * `link` dispatches the frames that arrive, and `outbound` batches and writes those that leave. `receipts` detects the
   tells that a broken connection may have lost.
-* `route` and `calls` are the records of the sending side, which the layer above shares: see `interfaces`.
+* `route` and `calls` are the records of the sending side, which `runtime.routing` shares.
 * `authorization` checks each message against its sender's rights, with `credential_patterns` and `frame_filters`, and
   `revocation` does so again while it waits.
 * `sealed_calls` and `withheld` serve the calls that a gateway makes for clients.

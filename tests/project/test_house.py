@@ -81,6 +81,7 @@ def run_time_imports(node: ast.AST, package: str) -> Iterator[str]:
     ("contract", "expected"),
     [
         ("The programming model has no import circle", {("naming", "pickler")}),
+        ("Each floor of the runtime knows those below it", set[tuple[str, str]]()),
         ("Each layer of an activation knows those below it", {("host", "cell")}),  # It runs downwards.
     ],
 )

@@ -44,7 +44,6 @@ from ..shared import Shared
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
-    from ...supervision.supervision import Supervision
 
 
 _UNNAMED = re.compile(r"/[0-9a-f]{12}(/|$)")
@@ -222,7 +221,7 @@ class Subscriptions:
         """Act for `cell`, which holds all the state."""
         self._shared = shared
         self._cell = cell
-        self._supervision = cast("Supervision", cell.host.supervision)
+        self._supervision = cell.host.supervision
 
     def _running(self, topic: str, method: str | None) -> list[Subscription]:
         timers = self._cell.timers or ()

@@ -124,7 +124,7 @@ class SpecReplacer:
 
 def is_first_spawn_by(parent: Cell, child: ActorRef, *, was_child: bool) -> bool:
     """Return whether a parent asks for a child for the first time on this node, and record that it has."""
-    state = spawn_state_of(parent)
+    state = parent.spawn_state
     if state is not None and state.inherited and child in state.inherited:
         state.inherited.remove(child)
         return True

@@ -19,7 +19,7 @@ from ...flow.slices import CHECK, TASK, UPDATE, SlicedWork
 from ...registry.claim_ids import parent_activation_of, spawner_of
 from ...registry.leading.lifecycle import outlives_its_host
 from ...registry.rows import may_lack_row
-from ..spawn_state import SpawnState, spawn_state_of
+from ..spawn_state import SpawnState
 
 if TYPE_CHECKING:
     from ....discovery.member import Identity, View
@@ -102,7 +102,7 @@ class LostSpawners:
 
     def _stop_own_actors(self) -> SlicedWork:
         for cell in self._host.walk():
-            state = spawn_state_of(cell)
+            state = cell.spawn_state
             if state is not None and cell.is_registered and self._must_stop(state):
                 self._host.background(self._stop(cell.me))
                 yield TASK

@@ -20,7 +20,6 @@ from ...registry.rows import RegistryRow
 from ...registry.specs import NO_ARGUMENTS, pack_spec
 from ...routing.node_calls import AT_ONCE, FIRST_RETRY, NodeCalls, TryAgain
 from ...transport import rpc
-from ..spawn_state import spawn_state_of
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -147,7 +146,7 @@ class RowlessActors:
 
     async def ensure_row(self, cell: Cell) -> None:
         """Give a spawned actor of this node a row if it has none. Wait for that for at most the ask timeout."""
-        state = spawn_state_of(cell)
+        state = cell.spawn_state
         me = self._registry.me
         if state is not None and state.row is None and cell.is_registered and me is not None:
             _, path = cell.key

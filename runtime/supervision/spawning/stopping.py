@@ -15,7 +15,6 @@ from ...registry.rows import may_lack_row
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ...transport import rpc
 from ..child_events import ChildEvent
-from ..spawn_state import children_of
 from .departures import REPORT_TIMEOUT
 
 if TYPE_CHECKING:
@@ -71,7 +70,7 @@ class ActorStopper:
 
         async def stop_and_forget(*, is_by_supervisor: bool) -> None:
             await self._stop_spawned(child, order, is_by_supervisor=is_by_supervisor)
-            children = children_of(parent)
+            children = parent.children
             if children is not None:
                 self._supervision.report_handler.handle_event(parent, children, child, ChildEvent.GONE, "stopped")
 

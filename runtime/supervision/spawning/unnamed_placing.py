@@ -17,7 +17,6 @@ from ....discovery.partitions.ring import key_hash, partition_of
 from ....discovery.partitions.weights import weight_of
 from ...transport import rpc
 from ..rules.dealing import HostRotation
-from ..spawn_state import spawn_state_of
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -131,7 +130,7 @@ def takes_children_along(parent: Cell) -> bool:
     The exception is a named parent that ends with its node. Nothing would replace its children, so those that are not
     temporary run on under the root.
     """
-    state = spawn_state_of(parent)
+    state = parent.spawn_state
     return state is None or not state.is_named or state.outlives_its_node
 
 

@@ -15,7 +15,6 @@ from ringcast.errors import CallError
 from ...flow.slices import CHECK, TASK, SlicedWork
 from ...routing.node_calls import AT_ONCE, NodeCalls, TryAgain
 from ..child_events import ChildEvent
-from ..spawn_state import children_of, spawn_state_of
 from .moved_children import orders_children
 
 if TYPE_CHECKING:
@@ -66,11 +65,11 @@ class AbsentChildren:
     def _review_cells(self, newly_leaving: set[str], *, has_lost_members: bool) -> SlicedWork:
         """Check each local actor against the new view, both as a parent and as a child."""
         for cell in self._host.walk():
-            children = children_of(cell)
+            children = cell.children
             if children is not None and (has_lost_members or (newly_leaving and orders_children(cell.actor_class))):
                 yield from self._review_children(cell, children, newly_leaving)
             # An actor that is down waits for its supervisor's order, which never comes if that was lost for good.
-            state = spawn_state_of(cell)
+            state = cell.spawn_state
             waits_for_parent = state is not None and state.is_down and state.parent is not None and not state.is_orphan
             if waits_for_parent and cell.is_registered:
                 self._supervision.child_reports.report(cell, ChildEvent.PROBE)  # only asks whether it is still known
@@ -85,7 +84,7 @@ class AbsentChildren:
             # A lost child's ref may still name a member. So the ref counts only if nothing else is known.
             node_hint = None if locations.was_learned(type_name, child._key) else child._node
             node = locations.node_of(type_name, child._key, node_hint or "")
-            if children is children_of(parent):  # the parent may have ended between two slices
+            if children is parent.children:  # the parent may have ended between two slices
                 if node is None:
                     self.mark_away(parent, child)
                 elif node in newly_leaving and self._host.node_id not in self._leaving:
@@ -97,7 +96,7 @@ class AbsentChildren:
 
         If it `is_expected` back soon, the starts of its later siblings wait for it.
         """
-        children = children_of(parent)
+        children = parent.children
         if children is None or self._supervision.relatives.is_here(child):
             return
         if is_expected:

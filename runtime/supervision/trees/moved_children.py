@@ -23,7 +23,7 @@ from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..child_events import ChildEvent
 from ..rules.children import restarts_on_loss
-from ..spawn_state import children_of, require_spawn_state, spawn_state_of
+from ..spawn_state import require_spawn_state, spawn_state_of
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -232,7 +232,7 @@ def _start_unless_started(cell: Cell) -> None:
 
 def _refusal(parent: Cell, child: ActorRef) -> str | None:
     """Return `BUSY` or `FREE` if a supervisor cannot accept a returned child now, and otherwise None."""
-    children = children_of(parent)
+    children = parent.children
     if parent.actor is None or not parent.life.is_serving:
         # A spawned supervisor may restart and keep its children. Those of a keyed actor end with its activation.
         return BUSY if parent.spawn_state is not None else FREE

@@ -147,12 +147,12 @@ def skip_stopped_child(parent: Cell, child: ActorRef) -> None:
 
     Only declared names are recorded. Those of children that were added at run time would pile up in the parent's row.
     """
-    state = spawn_state_of(parent)
+    state = parent.spawn_state
     if state is None:
         return
     if state.declared is None:
         # After a move the supervisor may not have declared anything yet. The inherited record then tells.
-        children = children_of(parent)
+        children = parent.children
         if children is not None and children.is_declared(child):
             state.skipped = state.skipped.with_removed(child_name(parent.me, child))
         return

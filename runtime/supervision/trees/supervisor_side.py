@@ -18,7 +18,6 @@ from ..child_events import ChildEvent
 from ..declaration import ChildOptions
 from ..notes_format import options_in
 from ..rules.children import SupervisedChildren
-from ..spawn_state import children_of, spawn_state_of
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -63,7 +62,7 @@ class SupervisorSide:
 
     def ensure_children(self, parent: Cell) -> SupervisedChildren:
         """Return the children of a local actor, creating their state on first use."""
-        children = children_of(parent)
+        children = parent.children
         if children is None:
             children = self._new_children(parent.actor_class, parent.me, declares=parent.actor_class.supervises)
             parent.children = children
@@ -84,13 +83,13 @@ class SupervisorSide:
 
     def waits_for_its_pool(self, cell: Cell) -> bool:
         """Return whether an actor is a pool's supervisor, and has actors here that leave this node before it."""
-        children = children_of(cell) if cell.actor_class.name == POOL else None
+        children = cell.children if cell.actor_class.name == POOL else None
         actors = map(self._supervision.relatives.cell_of, cast("Iterable[ActorRef]", children or ()))
         return any(actor is not None and self._leaves_before_its_pool(actor) for actor in actors)
 
     def _leaves_before_its_pool(self, cell: Cell) -> bool:
         """A pool's actors need no order. One at a time, their calls would add up to more than the drain."""
-        state = spawn_state_of(cell)
+        state = cell.spawn_state
         is_in_pool = state is not None and state.pool is not None and state.outlives_its_node
         return is_in_pool and self._supervision.has_successors()
 
@@ -99,7 +98,7 @@ class SupervisorSide:
 
         An actor that keeps stopping itself exceeds the intensity too, but has not failed.
         """
-        state = spawn_state_of(cell)
+        state = cell.spawn_state
         if state is None or not state.is_failing or state.down_event == ChildEvent.ENDED:
             return False
         return state.is_down or now - state.started_at < self._root_strategy.within
@@ -201,10 +200,10 @@ class SupervisorSide:
         The children of a `Supervisor` that may restart keep their cells and stay down.
         """
         supervision = self._supervision
-        children = children_of(cell)
+        children = cell.children
         if children is None:
             return
-        state = spawn_state_of(cell)
+        state = cell.spawn_state
         if state is not None and state.is_outdated and reason == "restarting" and cell.actor_class.name == POOL:
             # A pool's supervisor passes its new arguments on to its actors, which so keep their mailboxes.
             state.inherited = set(cast("Iterable[ActorRef]", children))
@@ -253,7 +252,7 @@ class SupervisorSide:
 
         Those on this node are fenced too. The others see that this node is lost.
         """
-        children = children_of(cell)
+        children = cell.children
         if children is None:
             return
         cell.children = None

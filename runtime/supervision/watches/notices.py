@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 from ....actors.ref import is_spawned
 from ...transport import rpc
-from ..spawn_state import spawn_state_of
 
 if TYPE_CHECKING:
     from ...activation.cell import Cell
@@ -104,7 +103,7 @@ class NoticeDelivery:
     def _prevent_second_notice(self, cell: Cell, watch: Watch) -> None:
         """Keep a finished watch from coming back: through a spawned watcher's row, or a keyed one's late handover."""
         assert watch.watcher is not None, "only actors get notices by mailbox"
-        state = spawn_state_of(cell)
+        state = cell.spawn_state
         if state is None:
             self._supervision.ended_watches.add(watch.watcher, watch.target, [watch])
         elif state.watching is not None:

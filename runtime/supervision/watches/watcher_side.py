@@ -19,7 +19,7 @@ from ...activation.context.activation_context import open_transaction
 from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, SlicedWork, consume, run_to_end
 from ...transport import rpc
-from ..spawn_state import require_spawn_state, spawn_state_of
+from ..spawn_state import require_spawn_state
 from ..watched_actors import WatchedActors
 from .notices import NoticeDelivery
 from .registration import STALE_DELAY, STALE_DELAY_MAX, WatchRegistration
@@ -88,7 +88,7 @@ class WatcherSide:
         if table.find(watcher, target) is None:
             await self.registration.begin(Watch(table.next_number(), target_ref, watcher=watcher))
         # A spawned watcher keeps the watch in its row, unless it has had the notice already.
-        state = spawn_state_of(cell)
+        state = cell.spawn_state
         if state is not None and table.find(watcher, target) is not None:
             if state.watching is None:
                 state.watching = WatchedActors()
@@ -136,7 +136,7 @@ class WatcherSide:
         watch = self.table.find(watcher, target)
         if watch is not None:
             self.table.cancel(watch)
-        state = spawn_state_of(cell)
+        state = cell.spawn_state
         if state is None:
             self._supervision.ended_watches.add(watcher, target, [] if watch is None else [watch])
         elif state.watching and target in state.watching.nodes:
