@@ -12,8 +12,6 @@ from .interfaces import Store
 from .memory import MemoryStore
 from .url import Url, keywords_as_url
 
-__all__ = ["TAKES", "StoreKind", "file_of", "kind_of", "redis_url", "store_at"]
-
 TAKES = "memory:, sqlite:///path, postgresql://user@host/database or redis://host:6379/0"
 """The accepted forms of ``store=``, for error messages."""
 

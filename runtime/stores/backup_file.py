@@ -23,8 +23,6 @@ from ringcast.system import files, private
 
 from .transfer import Batch, Table, not_empty, pack, refusal
 
-__all__ = ["BackupSource", "BackupTarget"]
-
 _MAGIC = b"ringcast backup\n"
 _FORMAT = b"1\n"
 _FIELDS = struct.Struct(">II")
@@ -55,17 +53,14 @@ class BackupSource:
                 await asyncio.sleep(0)
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `TransferSource`."""
         assert self._file is not None
         for batch in _batches(self._file, self.name):
             yield batch
 
     async def has_changed(self) -> bool:
-        """See `TransferSource`."""
         return False
 
     async def aclose(self) -> None:
-        """See `TransferSource`."""
         if self._file is not None:
             self._file.close()
 
@@ -84,7 +79,6 @@ class BackupTarget:
         self._crc = 0
 
     async def begin(self) -> None:
-        """See `Target`."""
         with _refusing(self.name, "written"):
             self._require_free()
             handle, self._partial = private.new_file(self._path.parent, f"{self._path.name[:50]}.", ".partial")
@@ -105,7 +99,6 @@ class BackupTarget:
             raise not_empty(self.name, "it holds a backup. Name another file, or replace it with --overwrite")
 
     async def write(self, batch: Batch) -> None:
-        """See `Target`."""
         self._append(pack((batch.table.value, batch.records)))
 
     def _append(self, body: bytes) -> None:
@@ -124,7 +117,6 @@ class BackupTarget:
             yield batch
 
     async def finish(self, new_id: str) -> None:
-        """See `Target`."""
         with _refusing(self.name, "written"):
             self._require_free()
             self._file.close()

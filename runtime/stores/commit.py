@@ -9,8 +9,6 @@ from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, StaleActivation, StoreErro
 
 from .interfaces import Outcome, Store, Write, Written
 
-__all__ = ["commit"]
-
 _FIRST_PAUSE = 0.02
 _LONGEST_PAUSE = 0.5
 

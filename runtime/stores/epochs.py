@@ -8,8 +8,6 @@ import os
 import re
 import uuid
 
-__all__ = ["epoch_of", "id_of_copy", "is_copy"]
-
 _COPY = re.compile(r"r([0-9a-f]{12})[0-9a-f]{19}")
 
 

@@ -9,8 +9,6 @@ A second restore leaps further only by the time that has passed since the first.
 each second, and one restart in each `MARGIN` seconds.
 """
 
-__all__ = ["least_version", "least_view_number"]
-
 _ORIGIN = 1_704_067_200
 """The Unix time of 2024. It is later than that of the locks' fences, so view numbers do not overtake those."""
 

@@ -30,7 +30,6 @@ class MemoryEnqueued:
         self._change_items([(waiting_key(prefix, self._tick(), message_id), value)])
 
     async def microseconds(self) -> int:
-        """See `PostgreSQLEnqueued.microseconds`."""
         return self._tick()
 
     def _tick(self) -> int:
@@ -39,7 +38,6 @@ class MemoryEnqueued:
         return self._clock
 
     async def page(self, after: str, before: str, limit: int, max_bytes: int) -> Page:
-        """See `PostgreSQLEnqueued.page`."""
         page = Page([], [])
         for key, value in await self._store.items(ROW, after, limit):
             if key < before:

@@ -6,8 +6,6 @@ passes on would then read and remove rows behind its back. So such a method coun
 
 from collections.abc import Iterable
 
-__all__ = ["not_own", "unfitted"]
-
 
 def unfitted(store: object) -> object:
     """Return the application's own object for a store that may be the result of `plain_writes.fitted`."""

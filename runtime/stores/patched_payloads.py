@@ -12,8 +12,6 @@ from typing import Any, cast
 
 from .opting_in import not_own
 
-__all__ = ["PATCH_FROM_BYTES", "PatchedPayload", "smallest_patched_payload"]
-
 PATCH_FROM_BYTES = 1024
 """The smallest payload for which ringcast's stores want a patch. A smaller one costs less to send than to compare."""
 

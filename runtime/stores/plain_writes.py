@@ -5,8 +5,6 @@ from typing import Any, NamedTuple, cast
 from .interfaces import INDEX_METHODS, Reply, Store, Told, Write, Written
 from .opting_in import not_own
 
-__all__ = ["fitted"]
-
 
 class _NineFields(NamedTuple):
     id: str

@@ -14,8 +14,6 @@ from ringcast.errors import NOT_SENT, StoreError
 
 from .interfaces import Claim, Outcome, Reply, Store, Write
 
-__all__ = ["ROW_PREFIX", "RowRegister", "register_row"]
-
 ROW_PREFIX = '["ringcast:cluster",'
 """The beginning of the ids of rows that are registers."""
 
@@ -40,7 +38,6 @@ class RowRegister:
         self._loop = loop
 
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
-        """See `Register`."""
         work: Awaitable[tuple[bool, bytes | None]]
         if self._loop is None:
             work = self._swap(expected, new)

@@ -3,8 +3,6 @@
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable
 
-__all__ = ["SortedItems"]
-
 
 class SortedItems:
     """Values by key, which can be read in the order of their keys; see `ItemStore`."""

@@ -11,8 +11,6 @@ from ringcast.errors import ConfigError
 from .interfaces import Store
 from .opting_in import not_own
 
-__all__ = ["JSON_ITEM", "JSONStore", "ViewStore", "literal", "quoted", "rows_with", "with_views"]
-
 JSON_ITEM = "^json"
 
 

@@ -13,8 +13,6 @@ from ringcast.errors import ConfigError
 from .interfaces import Store, Write
 from .opting_in import not_own, unfitted
 
-__all__ = ["OpenTransaction", "RowVersion", "TransactionStore", "idle_milliseconds", "with_transactions"]
-
 
 def idle_milliseconds(seconds: float) -> int:
     """Return the value of ``idle_in_transaction_session_timeout`` for a time. It is never 0, which means no limit."""

@@ -32,26 +32,6 @@ from .fresh_counts import least_version
 from .interfaces import FLOOR
 from .registers import ROW_PREFIX
 
-__all__ = [
-    "BATCH",
-    "BATCH_BYTES",
-    "Batch",
-    "Progress",
-    "Record",
-    "RecordTally",
-    "StoreNeverOpened",
-    "Table",
-    "Target",
-    "TransferSource",
-    "in_batches",
-    "no_store",
-    "not_empty",
-    "pack",
-    "refusal",
-    "taken_over",
-    "transfer",
-]
-
 BATCH, BATCH_BYTES = 2000, 4 << 20
 """A batch ends with the record that reaches this many records or bytes."""
 

@@ -15,8 +15,6 @@ from urllib.parse import quote, unquote, urlencode
 
 from ringcast.errors import ConfigError
 
-__all__ = ["Url", "host_and_port", "keywords_as_url"]
-
 _QUERY = re.compile(r"\?((?:[A-Za-z_][\w.-]*=[^&?]*(?:&|$))*)$")
 _TAKES_AT = re.compile(r"(user|pass|host|dbname|options|ssl|\w+_name|\w+\.)\w*=")
 """Parameters whose values may contain a raw ``@``."""

@@ -15,8 +15,6 @@ from ringcast.errors import StoreError
 
 from .opting_in import not_own
 
-__all__ = ["INTERVAL", "RowVersions", "versions_of"]
-
 INTERVAL = 1.0
 """The least seconds between two requests, and the greatest age of a version when it is asked for."""
 

@@ -17,8 +17,6 @@ from .file_locks import InUseError, Slot, take_slots
 from .server_use import ServerUse, answer_probes
 from .store_user import StoreUser
 
-__all__ = ["Use", "begin_use", "is_refusal"]
-
 RENEW = 5.0
 """Seconds between checks whether the node's description has changed, as it does when the secret is rotated."""
 

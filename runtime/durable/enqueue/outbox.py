@@ -160,7 +160,6 @@ class EnqueuedOutbox(Outbox):
         return (next(iter(channel.values())).id for channel in self._channels.values() if channel)
 
     def describe_stuck(self) -> Iterator[dict[str, Any]]:
-        """See `Outbox.describe_stuck`."""
         return map(describe, super().describe_stuck())
 
     async def write(self, changes: ItemChanges, messages: Sequence[OutboxMessage] = ()) -> str | None:

@@ -40,7 +40,6 @@ class Indexing(DurableFeature):
         return self._host.node_id if entries is None else stamped_owner(self._host.node_id, entries.stamp)
 
     async def load(self, cell: TransactionalCell, claimed: Claimed) -> Claimed | None:
-        """See `OwnEntries.load`."""
         actor = cell.actor_class.actor
         if (entries := self.entries_of(actor)) is None:
             if claimed.schema and await self.leftover_json.exists(actor):  # Every write stores a schema.

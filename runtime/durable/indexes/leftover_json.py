@@ -54,9 +54,7 @@ class JSONRemoval(TurnParticipant):
         self._is_done = False
 
     def add_to(self, write: Write, state: bytes) -> Write:
-        """See `TurnParticipant`."""
         return write if self._is_done else without_json(write)
 
     def commit(self) -> None:
-        """See `TurnParticipant`."""
         self._is_done = True

@@ -321,5 +321,4 @@ class ValueFormat:
         return packed
 
     def migrate(self, old: Any, schema: int) -> Any:
-        """See `Migrates`."""
         return old if self.migration is None else self.migration(old, schema)

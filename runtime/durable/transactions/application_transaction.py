@@ -230,7 +230,6 @@ class ApplicationTransaction(WriteCarrier):
     # ---- 3. write, 4. commit ---------------------------------------------------------------------
 
     async def write(self, write: Write, first: Awaitable[Written] | None = None) -> None:
-        """See `WriteCarrier`."""
         node_store = self._cell.store
         try:
             await self._write(write)
@@ -263,11 +262,9 @@ class ApplicationTransaction(WriteCarrier):
         return self.phase is Phase.COMMITTING
 
     async def fetch_value(self, statement: str, parameters: Sequence[Any]) -> Any:
-        """See `OpenTransaction`."""
         return await self._driver.fetch_value(statement, parameters)
 
     async def commit_transaction(self) -> None:
-        """See `OpenTransaction`."""
         self.phase = Phase.COMMITTING
         await self._driver.commit()
         if self._store.writes_by_sql and self._driver.is_in_transaction:
@@ -325,7 +322,6 @@ class ApplicationTransaction(WriteCarrier):
     # ---- or else: roll back ----------------------------------------------------------------------
 
     def explain(self, error: BaseException) -> BaseException:
-        """See `WriteCarrier`."""
         if isinstance(error, NotCommitted):
             assert error.__cause__ is not None
             error = error.__cause__
@@ -395,7 +391,6 @@ class ApplicationTransaction(WriteCarrier):
         )
 
     async def abort(self) -> None:
-        """See `WriteCarrier`."""
         self._leave()
         if self.phase is not Phase.OPENING:  # or else the task in `open` sees that it is too late, and closes
             await self._close()

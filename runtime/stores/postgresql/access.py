@@ -15,8 +15,6 @@ from typing import Any, NamedTuple, cast
 
 import asyncpg
 
-__all__ = ["VISITORS", "RowSecurity", "keep_private", "open_to_visitors", "row_security"]
-
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
 VISITORS = "'anon', 'authenticated', 'anonymous', 'web_anon'"

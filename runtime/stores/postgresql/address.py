@@ -23,8 +23,6 @@ from ringcast.errors import ConfigError
 
 from ..url import Url, host_and_port, keywords_as_url, shown_hosts
 
-__all__ = ["PostgreSQLAddress"]
-
 _DRIVERS = frozenset(
     {
         "sslmode",

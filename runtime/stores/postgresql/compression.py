@@ -18,8 +18,6 @@ from typing import Any, cast
 
 import asyncpg
 
-__all__ = ["WITH_LZ4", "is_refusal_of_lz4", "should_use_lz4"]
-
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
 WITH_LZ4 = "(SELECT set_config('default_toast_compression', 'lz4', true)) IS NOT NULL"

@@ -12,8 +12,6 @@ import asyncpg
 
 from ..interfaces import FLOOR, UNFINISHED
 
-__all__ = ["FUNCTION", "LOCK", "guard_floor"]
-
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
 LOCK = 7214064

@@ -24,8 +24,6 @@ from .schemas import StoreSchema
 from .server import FAILURES, PREPARED_STATEMENT_LOST, TIMEOUT, PostgreSQLServer
 from .tables import DURABLY
 
-__all__ = ["PostgreSQLRegister"]
-
 _VALUE = "(SELECT payload FROM ringcast_state WHERE id = $1)"
 _READ = f"SELECT false, {_VALUE}"
 _CREATE = f"""WITH swapped AS (
@@ -143,5 +141,4 @@ class PostgreSQLRegister:
             self._connections.release(attempt.result())
 
     async def close(self) -> None:
-        """See `Register`."""
         await self._connections.close()

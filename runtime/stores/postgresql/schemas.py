@@ -13,8 +13,6 @@ from ringcast.errors import ConfigError
 
 from .address import PostgreSQLAddress
 
-__all__ = ["DEFAULT", "StoreSchema"]
-
 DEFAULT = "ringcast"
 
 # The table's name is a parameter, because a connection qualifies it wherever it stands in a statement.

@@ -20,8 +20,6 @@ from ringcast.logger import get_logger
 
 from .access import VISITORS, keep_private, open_to_visitors, row_security
 
-__all__ = ["DURABLY", "TABLES", "are_there", "create", "prepare", "prepare_items", "require_visible", "warnings"]
-
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
 DURABLY = "set_config('synchronous_commit', 'on', true)"

@@ -20,8 +20,6 @@ from .floor import guard_floor
 from .server import FAILURES, PostgreSQLServer
 from .tables import DURABLY, are_there, prepare, prepare_items
 
-__all__ = ["PostgreSQLReader", "PostgreSQLTransfer"]
-
 _STATEMENT_TIMEOUT = 3600.0
 """Seconds for a statement that may walk a whole table."""
 
@@ -54,7 +52,6 @@ class PostgreSQLTransfer:
         self._has_items = False
 
     async def open(self) -> None:
-        """See `TransferSource`."""
         # Several hosts mean "the primary": the standby among them may lack the latest saves.
         self._server.needs_writes = len(self._server.address.places) > 1
         with self._refusing():
@@ -88,7 +85,6 @@ class PostgreSQLTransfer:
         return [table for table in Table if await self._connection.fetchval(is_there, qualified(table.value))]
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `TransferSource`."""
         async with self._transaction("repeatable_read") as connection:
             if not await self._require_all_rows():
                 await connection.execute("SET LOCAL row_security = off")  # if it is turned on meanwhile, reads fail
@@ -110,7 +106,6 @@ class PostgreSQLTransfer:
                     most = most * 16
 
     async def has_changed(self) -> bool:
-        """See `TransferSource`."""
         async with self._transaction():
             return await self._read_versions() != self._versions
 
@@ -121,7 +116,6 @@ class PostgreSQLTransfer:
         return await self._connection.fetchval(_VERSIONS, timeout=_STATEMENT_TIMEOUT), enqueued
 
     async def begin(self) -> None:
-        """See `Target`."""
         with self._refusing():
             await self._connect()
             await prepare(self._connection, self.name, may_add=True)
@@ -141,7 +135,6 @@ class PostgreSQLTransfer:
             await connection.execute("UPDATE ringcast_store SET id = $1", self._mark)
 
     async def write(self, batch: Batch) -> None:
-        """See `Target`."""
         if batch.table is Table.ITEMS and not self._has_items:
             with self._refusing():
                 if why := await prepare_items(self._connection, self.name):
@@ -158,7 +151,6 @@ class PostgreSQLTransfer:
             )
 
     async def finish(self, new_id: str) -> None:
-        """See `Target`."""
         with self._refusing():
             if await self._connection.fetchval("SELECT true FROM ringcast_state WHERE id = $1", FLOOR):
                 await guard_floor(self._connection)  # a role that may not can remove no row
@@ -175,7 +167,6 @@ class PostgreSQLTransfer:
             raise taken_over(self.name)
 
     async def aclose(self) -> None:
-        """See `TransferSource`."""
         if self._connection is not None:
             self._connection.terminate()
 
@@ -204,7 +195,6 @@ class PostgreSQLReader(PostgreSQLTransfer):
     objection = ""
 
     async def open(self) -> None:
-        """See `TransferSource`."""
         await super().open()
         with self._refusing():
             if remedy := await public_access_remedy(self._connection):

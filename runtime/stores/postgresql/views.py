@@ -20,8 +20,6 @@ from ..sql_views import JSON_ITEM, literal, quoted, rows_with
 from .access import VISITORS, open_to_visitors
 from .tables import create
 
-__all__ = ["create_view", "has_had_views", "has_json"]
-
 _asyncpg = cast("Any", asyncpg)  # asyncpg is untyped
 
 # The subquery makes it read-only. CASE keeps a reader's condition from meeting another item before the view's own does.

@@ -37,7 +37,6 @@ class RedisReader(RedisTransfer):
         self.objection = ""
 
     async def open(self) -> None:
-        """See `TransferSource`."""
         await super().open()
         with self._refusing():
             info = await self._info()

@@ -11,8 +11,6 @@ from .scripts import REGISTER, SWAP
 from .server import advice
 from .shared import SharedConnection
 
-__all__ = ["RedisRegister"]
-
 
 class RedisRegister:
     """A `Register` on a Redis server."""
@@ -26,7 +24,6 @@ class RedisRegister:
         self._key = REGISTER + cluster
 
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
-        """See `Register`."""
         pool = self._pool
         send = partial(self._send, ("EVAL", SWAP, "1", self._key, expected or b"", new or b""))
         try:
@@ -49,5 +46,4 @@ class RedisRegister:
             await pool.release(connection)
 
     async def close(self) -> None:
-        """See `Register`."""
         await (self._pool.close(self) if isinstance(self._pool, SharedConnection) else self._pool.aclose())

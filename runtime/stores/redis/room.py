@@ -13,8 +13,6 @@ References:
 
 from ..interfaces import Write
 
-__all__ = ["room_for_claim", "room_for_write"]
-
 _OWN = '["ringcast:', "rehearsal:"
 _LEDGERS = '["ringcast:Queue",', '["ringcast:Log",'
 _WAITING, _FAILED = ("w", "m"), "f"

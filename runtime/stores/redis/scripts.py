@@ -21,47 +21,6 @@ from ..interfaces import AFTER_ARCHIVE, ARCHIVE
 from ..item_ranges import RANGE_BYTES_MAX, RANGE_ITEMS_MAX
 from ..patched_payloads import PatchedPayload
 
-__all__ = [
-    "CLAIM",
-    "CLOCK",
-    "COUNT_ENTRIES",
-    "DUE",
-    "EXPIRE",
-    "FIND_ITEMS",
-    "FORGET",
-    "GET_REPLY",
-    "HALF",
-    "HEADS",
-    "ID",
-    "ITEMS",
-    "ITEM_KEYS",
-    "LEFTOVERS",
-    "LIST_DUE",
-    "LIST_ENTRIES",
-    "LIST_ITEMS",
-    "OLDER",
-    "OTHER",
-    "READ_ROWS",
-    "REGISTER",
-    "REMOVE_ITEMS",
-    "REMOVE_ROWS",
-    "REPLIES",
-    "REPLY",
-    "ROWS_OF_ENTRIES",
-    "SMALL_RANGES",
-    "STATE",
-    "SWAP",
-    "UNDONE",
-    "UNEXPIRED",
-    "VERSIONS",
-    "WITH_STATE",
-    "WRITE",
-    "WRITE_ENTRIES",
-    "WRITE_ITEMS",
-    "payload_arguments",
-    "reply_key",
-]
-
 STATE, REPLY, REPLIES = "ringcast:state:", "ringcast:reply:", "ringcast:replies:"
 """Key prefixes for a row's hash, for each of its replies, and for its reply index (sorted by version)."""
 ITEMS, ITEM_KEYS = "ringcast:items:", "ringcast:itemkeys:"

@@ -14,20 +14,6 @@ from collections.abc import Mapping
 from ringcast._typed_text import parse_switch, unquoted
 from ringcast.errors import ConfigError
 
-__all__ = [
-    "OLDEST",
-    "SETTINGS",
-    "advice",
-    "describe_risks",
-    "is_durability_required",
-    "is_full",
-    "is_read_only",
-    "parse_info",
-    "unsafe_settings",
-    "why_lossy",
-    "why_unusable",
-]
-
 OLDEST = 6, 2
 """The first Redis version with ``SET … PXAT`` and ``ZRANGE … BYSCORE``."""
 

@@ -28,8 +28,6 @@ from ..transfer import BATCH, BATCH_BYTES, Batch, Record, Table, no_store, not_e
 from .scripts import CLOCK, DUE, ID, ITEM_KEYS, ITEMS, REGISTER, REPLIES, STATE, reply_key
 from .server import advice, is_durability_required, parse_info, why_lossy, why_unusable
 
-__all__ = ["RedisTransfer"]
-
 _Redis = cast("Any", Redis)  # partly untyped
 _unpack = cast("Callable[..., Any]", msgpack.unpackb)  # pyright: ignore[reportUnknownMemberType]
 
@@ -110,7 +108,6 @@ class RedisTransfer:
         self._clock: object = None
 
     async def open(self) -> None:
-        """See `TransferSource`."""
         with self._refusing():
             found: bytes | None = await self._client.get(ID)
         if found is None:
@@ -118,7 +115,6 @@ class RedisTransfer:
         self.store_id = require_finished(self.name, found.decode())
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `TransferSource`."""
         with self._refusing(), contextlib.closing(RedisKeySet()) as keys:
             self._clock = await self._read_clock()
             await self._collect(keys)
@@ -140,7 +136,6 @@ class RedisTransfer:
             )
 
     async def has_changed(self) -> bool:
-        """See `TransferSource`."""
         with self._refusing():
             return await self._read_clock() != self._clock
 
@@ -215,7 +210,6 @@ class RedisTransfer:
         return parse_info("\n".join(f"{name}:{value}" for name, value in info.items()))
 
     async def begin(self) -> None:
-        """See `Target`."""
         with self._refusing():
             info = await self._info()
             if why := why_unusable(info) or (is_durability_required() and why_lossy(info)):
@@ -230,12 +224,10 @@ class RedisTransfer:
                 await self._commit([("UNLINK", *page)], self._mark)
 
     async def write(self, batch: Batch) -> None:
-        """See `Target`."""
         with self._refusing():
             await self._commit(list(_commands(batch)), self._mark)
 
     async def finish(self, new_id: str) -> None:
-        """See `Target`."""
         with self._refusing():
             cursor = None
             while cursor != 0:
@@ -259,7 +251,6 @@ class RedisTransfer:
                 raise ResponseError(str(error).rpartition("of pipeline caused error: ")[2]) from None
 
     async def aclose(self) -> None:
-        """See `TransferSource`."""
         await self._client.aclose()
 
     @contextlib.contextmanager

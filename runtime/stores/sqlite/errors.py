@@ -3,8 +3,6 @@
 import sqlite3
 from pathlib import Path
 
-__all__ = ["advice"]
-
 _ADVICE = {
     sqlite3.SQLITE_NOTADB: "the file holds other data: name another one, or move it away",
     sqlite3.SQLITE_CORRUPT: "the file is damaged: move it away with {path}-wal and {path}-shm, and put a backup there",

@@ -37,9 +37,6 @@ from .location import FileChanged, FileGuard, LogLost, create_privately
 from .mark import is_mark_cleared, mark, why_incomplete
 from .operations import TABLES, Answer, SQLiteOperation, guard_floor, write_row
 
-__all__ = ["CHECKPOINT", "SQLiteFile"]
-
-
 OLDEST = 3, 24, 0
 """The first version of SQLite that has `ON CONFLICT DO UPDATE`."""
 

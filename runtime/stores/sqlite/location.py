@@ -14,8 +14,6 @@ from ringcast._timing.clock import monotonic
 
 from .mark import is_same_file
 
-__all__ = ["FileChanged", "FileGuard", "LogLost", "create_privately"]
-
 CHECK_INTERVAL = 1.0
 """Seconds between checks that the WAL still exists."""
 

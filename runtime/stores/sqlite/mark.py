@@ -37,8 +37,6 @@ from typing import NamedTuple
 from ringcast.system.files import read_start, remove
 from ringcast.system.locks import lock
 
-__all__ = ["PADDING_TABLE", "Header", "is_mark_cleared", "is_same_file", "mark", "read_header", "why_incomplete"]
-
 _LENGTH = 100
 """Size of the file header in bytes."""
 

@@ -36,34 +36,6 @@ from .mark import PADDING_TABLE
 if TYPE_CHECKING:
     from ringcast.errors import StoreError
 
-__all__ = [
-    "PRUNE_SLICE",
-    "PRUNE_SLICE_IDLE",
-    "TABLES",
-    "Answer",
-    "SQLiteOperation",
-    "claiming",
-    "count_entries",
-    "due",
-    "entries",
-    "find_items",
-    "guard_floor",
-    "heads",
-    "ids",
-    "items",
-    "leftovers",
-    "prune",
-    "read_row_starts",
-    "read_rows",
-    "remove_items",
-    "remove_rows",
-    "reply",
-    "small_ranges",
-    "store_id",
-    "write_row",
-    "writing",
-]
-
 PRUNE_SLICE = 250
 """Expired replies deleted in one transaction, during which all saves to the file wait."""
 PRUNE_SLICE_IDLE = 2000

@@ -9,8 +9,6 @@ from ringcast.errors import NOT_SENT, StoreError
 from ringcast.system import files, locks
 from ringcast.system.own_threads import run_in_own_thread
 
-__all__ = ["FileRegister"]
-
 _PAUSE = 0.01
 """Seconds between two attempts to lock the file."""
 
@@ -28,7 +26,6 @@ class FileRegister:
         self._suffix = f"-cluster-{hashlib.sha256(cluster.encode()).hexdigest()[:12]}"
 
     async def swap(self, expected: bytes | None, new: bytes | None) -> tuple[bool, bytes | None]:
-        """See `Register`."""
         while True:
             try:
                 return await run_in_own_thread(self._swap, expected, new)

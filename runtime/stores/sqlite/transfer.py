@@ -18,8 +18,6 @@ from .file import _opening
 from .mark import why_incomplete
 from .operations import TABLES, guard_floor, store_id
 
-__all__ = ["SQLiteReader", "SQLiteTransfer"]
-
 _BUSY = 10.0
 """Seconds to wait for other processes' transactions."""
 
@@ -44,7 +42,6 @@ class SQLiteTransfer:
         self._versions: str | None = None
 
     async def open(self) -> None:
-        """See `TransferSource`."""
         with self._refusing():
             if not self.path.exists():
                 raise no_store(self.name)
@@ -66,7 +63,6 @@ class SQLiteTransfer:
         return {name for (name,) in self._connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
 
     async def read(self) -> AsyncGenerator[Batch]:
-        """See `TransferSource`."""
         with self._transaction("BEGIN") as connection:
             there = self._tables()  # a file that is only read does not get the tables that it lacks
             self._versions = connection.execute(_VERSIONS).fetchone()[0]
@@ -77,7 +73,6 @@ class SQLiteTransfer:
                         yield batch
 
     async def has_changed(self) -> bool:
-        """See `TransferSource`."""
         with self._refusing():
             return bool(self._connection.execute(_VERSIONS).fetchone()[0] != self._versions)
 
@@ -105,7 +100,6 @@ class SQLiteTransfer:
             self._connection.execute("PRAGMA synchronous = NORMAL")  # until the last commit, which syncs all
 
     async def write(self, batch: Batch) -> None:
-        """See `Target`."""
         columns = batch.table.columns
         statement = f"INSERT INTO {batch.table.value} ({', '.join(columns)}) VALUES ({','.join('?' * len(columns))})"
         with self._transaction() as connection:
@@ -113,7 +107,6 @@ class SQLiteTransfer:
             connection.executemany(statement, batch.records)
 
     async def finish(self, new_id: str) -> None:
-        """See `Target`."""
         with self._refusing():
             self._connection.execute("PRAGMA synchronous = FULL")
         with self._transaction() as connection:
@@ -126,7 +119,6 @@ class SQLiteTransfer:
             raise taken_over(self.name)
 
     async def aclose(self) -> None:
-        """See `TransferSource`."""
         self._cleanup.close()
 
     @contextlib.contextmanager

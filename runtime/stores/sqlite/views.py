@@ -4,8 +4,6 @@ import sqlite3
 
 from ..sql_views import JSON_ITEM, literal, quoted, rows_with
 
-__all__ = ["create_view", "has_json"]
-
 # It calls no JSON function, so every SQLite that can open the store can read the view.
 _VIEW = f"""CREATE VIEW {{name}} AS
     SELECT substr(lines, 1, instr(lines, char(10)) - 1) AS key, substr(lines, instr(lines, char(10)) + 1) AS state

@@ -51,7 +51,6 @@ class BorrowedStore:
     # ---- claims and writes -----------------------------------------------------------------------
 
     async def claim(self, claim: Claim) -> Claimed | None:
-        """See `Store`."""
         fields = await self._ask("claim", claim.id, claim.lineage, claim.view, claim.owner)
         if fields is None:
             return None
@@ -60,7 +59,6 @@ class BorrowedStore:
         return claimed
 
     async def write(self, write: Write) -> Written:
-        """See `Store`."""
         try:
             return self._written(write, await self.line.ask(_packed(write), is_write=True))
         except StoreError as error:
@@ -103,64 +101,50 @@ class BorrowedStore:
     # ---- replies, reminders and items ------------------------------------------------------------
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
-        """See `Store`."""
         found: bytes | None = await self._ask("reply", id, key, now)
         return found
 
     async def reply_keys(self, id: str, now: float, after: str | None) -> tuple[list[str], str | None]:
-        """See `Store`."""
         keys, following = await self._ask("reply_keys", id, now, after)
         return list(keys), following
 
     async def due(self, before: float, after: tuple[float, str] | None, limit: int) -> list[tuple[float, str]]:
-        """See `Store`."""
         return list(await self._ask("due", before, after, limit))
 
     async def prune(self, now: float) -> int:
-        """See `Store`."""
         return int(await self.line.ask_alone(wire.pack_request("prune", (now,), {})))
 
     async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
-        """See `ItemStore`."""
         return list(await self._ask("items", id, after, limit))
 
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
-        """See `ItemStore`."""
         return dict(await self._ask("find_items", id, list(keys)))
 
     async def small_ranges(self, ranges: Sequence[ItemRange]) -> list[RangeItems]:
-        """See `RangeStore`."""
         return [None if items is None else list(items) for items in await self._ask("small_ranges", *ranges)]
 
     # ---- reading rows without a claim ------------------------------------------------------------
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
-        """See `IndexStore`."""
         return [Row(*fields) for fields in await self._ask("read_rows", list(ids), item)]
 
     async def read_row_starts(self, ids: Sequence[str], item: str, size: int) -> list[Row]:
-        """See `IndexStore`."""
         return [Row(*fields) for fields in await self._ask("read_row_starts", list(ids), item, size)]
 
     async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
-        """See `IndexStore`."""
         heads, following = await self._ask("heads", prefix, after)
         return list(heads), following
 
     async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
-        """See `IndexStore`."""
         return list(await self._ask("entries", id, low, high, limit, reverse=reverse))
 
     async def entry_sizes(self, id: str, low: str, high: str, limit: int, *, reverse: bool, enough: int) -> list[int]:
-        """See `IndexStore`."""
         return list(await self._ask("entry_sizes", id, low, high, limit, reverse=reverse, enough=enough))
 
     async def count_entries(self, id: str, low: str, high: str) -> int:
-        """See `IndexStore`."""
         return int(await self._ask("count_entries", id, low, high))
 
     async def ids(self, prefix: str, limit: int = 1000) -> AsyncIterator[list[str]]:
-        """See `ListingStore`."""
         after = None
         while True:
             heads, after = await self.heads(prefix, after)
@@ -175,23 +159,18 @@ class BorrowedStore:
     # ---- views and removal -----------------------------------------------------------------------
 
     async def create_view(self, name: str, prefix: str) -> None:
-        """See `ViewStore`."""
         await self._ask("create_view", name, prefix)
 
     async def has_json(self, prefix: str) -> bool:
-        """See `JSONStore`."""
         return bool(await self._ask("has_json", prefix))
 
     async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
-        """See `RemovingStore`."""
         return list(await self._ask("remove_rows", list(rows), with_replies=with_replies))
 
     async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
-        """See `RemovingStore`."""
         await self._ask("remove_items", list(items))
 
     async def leftovers(self, after: str | None) -> tuple[list[str], str | None]:
-        """See `RemovingStore`."""
         ids, following = await self._ask("leftovers", after)
         return list(ids), following
 

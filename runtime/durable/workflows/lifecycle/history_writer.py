@@ -184,7 +184,6 @@ class HistoryWriter:
     # ---- as a `TurnRequest` ----
 
     def waits_for_readers(self) -> bool:
-        """See `TurnRequest.waits_for_readers`."""
         return True
 
     def may_begin(self) -> bool:
