@@ -1,13 +1,6 @@
 """Storage for durable state: the `Store` protocol and its memory, SQLite, PostgreSQL and Redis implementations.
 
-* The protocol: `interfaces` (start here). `transactions`, `registers`, `item_ranges` and `sql_views` are optional.
-* The stores: `sqlite`, `postgresql`, `redis`, and `memory` with `memory_enqueued` and `sorted_items`.
-* Opening one: `address` creates a store from its address, which `url` parses.
-* Using one: `commit` retries a write until its outcome is known, and `versions` notices changed rows.
-* Parts of the implementations: `connections`, `spare_connections`, `group_commit`, `patched_payloads` and `untraced`.
-* Messages that applications enqueue: `enqueue_statements` and `enqueued_items`.
-* Stores that applications have written: `opting_in` and `plain_writes` keep optional methods and fields away from them.
-* Copies and backups: `transfer` and `backup_file`.
+Start at `interfaces`, which has the protocol, and `memory`, which is its shortest implementation.
 """
 
 from .address import store_at

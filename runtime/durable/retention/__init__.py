@@ -13,15 +13,5 @@ Any deletion can race with an activation, here or on a node to which the actor h
 claim the row like an activation, so that a later claim fences their writes. Collection claims nothing. It names the
 version or the value that it has read, and the store removes nothing that has changed since.
 
-* `rules` explains why each deletion is safe, and has the decisions that need no I/O. Start here.
-* `retention` connects the rest to a node.
-* `expiry` finds expired states, `expiring_actor` deletes one, and `time_to_live` is the part inside an activation.
-  `agreed_date` keeps one wrong clock from deleting anything.
-* `erase_request` takes an erasure to the actor's owner, and `erasure` carries it out. `children` lists the spawned
-  actors that it must erase too.
-* `erased_lines` removes an erased actor's lines from the members' recent logs.
-* `stored_actor` has what expiry, erasure and ``ringcast state`` share: access to a row without an activation.
-* `collector` removes leftovers. They wait in `candidates`, and `stored_receipts` reads them for a walk.
-
-docs/guides/deleting.md has the promises to users.
+Start at `rules`, which explains why each deletion is safe. docs/guides/deleting.md has the promises to users.
 """

@@ -16,16 +16,15 @@ from ringcast.runtime.durable.workflows.history import event_log
 from ringcast.runtime.durable.workflows.history.archive import ArchivedRun
 from ringcast.runtime.durable.workflows.lifecycle.overlap_queues import OverlapQueues
 from ringcast.runtime.durable.workflows.lifecycle.resumer import RunResumer
-from ringcast.runtime.durable.workflows.replay.child_cancellations import ChildCancellations
 from ringcast.runtime.durable.workflows.replay.deviations import Deviations
+from ringcast.runtime.durable.workflows.replay.execution import ChildCancellations
 from ringcast.runtime.durable.workflows.replay.idleness import Idleness, IdleTracker
-from ringcast.runtime.durable.workflows.replay.placeholder import Placeholder
-from ringcast.runtime.durable.workflows.replay.record_guard import RecordGuard
+from ringcast.runtime.durable.workflows.replay.record_guard import Placeholder, RecordGuard
 from ringcast.runtime.durable.workflows.replay.scheduler import ReplayScheduler
 from ringcast.runtime.durable.workflows.replay.stall import StallRules, StrictStallRules
 from ringcast.runtime.durable.workflows.replay.tasks import WorkflowTasks
 from ringcast.runtime.durable.workflows.replay.unwinding import Unwinding
-from ringcast.runtime.durable.workflows.steps.argument_copies import ArgumentCopies
+from ringcast.runtime.durable.workflows.steps.calls import ArgumentCopies
 from ringcast.runtime.durable.workflows.steps.reacquisition import Reacquisition
 from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
 from tests.simulation.workflows import deployments, edits, rollbacks, source_edits

@@ -4,39 +4,217 @@ That turn does not run the workflow. It saves the call as a new run, or finds th
 already has. The run gets its execution once the write has succeeded, and the actor is free for its next message.
 """
 
+import asyncio
 import math
 import os
+from dataclasses import astuple
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import MAYBE_EXECUTED, CodecError, RunCancelled
+from ringcast._timing.clock import monotonic
+from ringcast.errors import MAYBE_EXECUTED, CallCycle, CodecError, MailboxFull, NotAllowed, RunCancelled, WrongArguments
 from ringcast.legacy.packed_digests import digest_of_stored_call
 
+from .....actors.concurrency import Concurrency, group_and_priority
 from .....actors.messages import concurrency_of, run_options
+from .....actors.ref import display
 from .....actors.run_operations import split_operation
+from .....actors.signatures import why_not_bound
+from ....activation.context.activation_context import caller_of
 from ....activation.messages.delivery import DeliveryAttempt
 from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
 from ....activation.messages.idempotency import IdempotentCall
+from ....activation.placement.class_names import stored_name
+from ....codec.call_stamp import CallStamp
 from ....codec.digests import forms_of
 from ...outbox.outbox import Outbox
+from ...rows.row_names import actor_of_row
 from ...turn.keyed_calls import repeats_call, stored_reply
 from ...turn.step_receipts import StepAsk
 from ...turn.stored_errors import mark_final, rebuild_error
 from ...turn.transaction import transact
 from ..history.archive import ArchivedRun, find_archived
+from ..history.format import EXTRAS_RECORD, PARENT_RECORD, decode_record, extras_in, header_key_of, lasting_record_key
 from ..history.keys import bare_key, key_item
-from ..history.records import Cancellation, RunHeader, keys_of
+from ..history.records import NO_EXTRAS, Cancellation, RunHeader, keys_of
 from ..lifecycle.parent_wakeups import parent_in, parent_record
 from ..lifecycle.run import WorkflowRun
-from .admission import RunAdmission
-from .limited_calls import check_limited_call, reply_after_arrival
 from .lookup import id_for, outcome_of
 from .requests import answer
 
 if TYPE_CHECKING:
+    from ...turn.cell import TransactionalCell
+    from ..lifecycle.run_table import RunTable
     from ..lifecycle.runner import WorkflowRunner
 
 JOINED_MAX = 100
 """The most idempotency keys that a run remembers of the calls that have joined it under ``overlap="skip"``."""
+
+ARRIVAL_TIMEOUT = 1.0
+"""The most seconds for which ``start`` waits for the queue. The run is saved by then, and gets there in any case."""
+
+RUNS_MAX = 10_000
+"""The most runs of one actor. While it is active, all of them are in memory."""
+
+BYTES_MAX = 64 << 20
+"""The bytes of the arguments of an actor's runs beyond which clients are refused, unless single calls may be large."""
+
+
+class RunAdmission:
+    """Checks that a call can become a new run of one activation, and encodes the call for the store."""
+
+    def __init__(self, cell: TransactionalCell, table: RunTable) -> None:
+        self._cell = cell
+        self._table = table
+        self._has_warned_of_size = False
+
+    def encode_call(self, envelope: Envelope) -> bytes:
+        """Return what is stored of a new run's call: its arguments, its trace, and the client that has made it.
+
+        Raises:
+            WrongArguments: If the arguments do not fit the handler, or cannot be stored.
+            MailboxFull: If the actor has no room for another run.
+        """
+        cell = self._cell
+        handler = envelope.message
+        codec = cell.store.codec
+        args = envelope.args
+        kwargs = envelope.kwargs or {}
+        name = f"{cell.name}.{handler.name}"
+
+        # The handler is called only after the run is saved, which would be too late to tell the caller of this.
+        mismatch = None if handler.function is None else why_not_bound(handler.function, len(args), *kwargs)
+        if mismatch:
+            raise cell.error(WrongArguments, handler, f"{name}: {mismatch}")
+        if len(self._table) >= RUNS_MAX:
+            what = (
+                f"{name} was not begun: the actor has {RUNS_MAX:,} runs, which is the limit; "
+                "spread the runs over more keys"
+            )
+            raise cell.error(MailboxFull, handler, what)
+        # A very long key is only hashed into the row's name, so no node could tell which actor to wake for the run.
+        if not self._table and not cell.store.is_readable(cell.row.name):
+            raise cell.error(
+                WrongArguments, handler, f"{name}: its key is too long for workflows; use a shorter key, such as a hash"
+            )
+
+        # This is the identity of a client or an HTTP user, and None for a call from a node of the cluster.
+        client = caller_of(envelope)
+        stamped = CallStamp.of(handler.function).stamped(args, kwargs)
+        try:
+            call = codec.pack([list(args), stamped, envelope.trace, client and astuple(client)])
+        except CodecError:
+            what = f"{name} was not begun, because its call cannot be stored: {codec.explain_arguments(args, kwargs)}"
+            raise cell.error(WrongArguments, handler, what) from None
+        most = cell.store.max_state_bytes
+        if len(call) > most:
+            size = f"its arguments take {len(call)} bytes, but the limit is NodeConfig(max_state_bytes={most})"
+            raise cell.error(
+                WrongArguments, handler, f"{name} was not begun: {size}; store the data elsewhere and pass a reference"
+            )
+
+        # The arguments of all the actor's runs together have a limit too. The first run always fits.
+        if self._table and self._table.call_bytes + len(call) > max(BYTES_MAX, 8 * most):
+            if client is not None:
+                size = f"the arguments of the actor's runs take {self._table.call_bytes:,} bytes"
+                what = f"{name} was not begun: {size}, and there is no more room; try later, or use more actors"
+                raise cell.error(MailboxFull, handler, what)
+            # A member's tell that was refused here would be lost.
+            self._warn_of_size()
+        return call
+
+    def _warn_of_size(self) -> None:
+        """Log, once for each activation, that the arguments of the actor's runs are beyond the limit for clients."""
+        if not self._has_warned_of_size:
+            self._has_warned_of_size = True
+            self._cell.host.log.warning(
+                "the arguments of an actor's runs take much memory",
+                actor=self._cell.name,
+                bytes=self._table.call_bytes,
+                advice="use more actors, or pass a reference to the data; calls of clients are refused meanwhile",
+            )
+
+
+def reply_after_arrival(runner: WorkflowRunner, start: Envelope, ids: tuple[str, str | None]) -> None:
+    """If a started run is on its way to its queue, answer with its `ids` when it is there, and not when the turn ends.
+
+    A caller's next run could otherwise overtake this one, if its actor is nearer to the queue.
+    """
+    _, unique_id = ids
+    run = None if unique_id is None else runner.table.get(unique_id)
+    arrival = None if run is None else runner.slots.arrival(run)
+    reply_to = start.reply_to
+    if arrival is None or reply_to is None:
+        return
+    start.reply_to = None
+    seconds = min(ARRIVAL_TIMEOUT, (start.deadline - monotonic()) / 2)
+
+    async def reply() -> None:
+        await asyncio.wait([arrival], timeout=seconds)
+        reply_to.reply(start.number, ids)
+
+    runner.actor.background(reply())
+
+
+async def check_limited_call(runner: WorkflowRunner, call: Envelope, concurrency: Concurrency) -> None:
+    """Refuse a call of a workflow with ``concurrency=`` that could never get a slot.
+
+    Raises:
+        NotAllowed: If the queue could not reach the actor.
+        WrongArguments: If the group or the priority has a wrong value.
+        CallCycle: If the call is a step of a run that holds a slot of the same queue, or of a descendant of one.
+    """
+    cell = runner.cell
+    handler = call.message
+    name = f"{cell.name}.{handler.name}"
+    if runner.node.relay.is_limited:
+        raise NotAllowed(
+            f"{name} cannot use concurrency=, because node {cell.host.node_id} has a limited credential: "
+            f"host its class on a node that has the cluster's secret"
+        )
+    if cell.spawn_state is not None:
+        raise NotAllowed(
+            f"{name} cannot use concurrency=, because a spawned actor that is stopped would keep its slots for ever: "
+            f"call the handler at a keyed actor, from ref(…)"
+        )
+    assert handler.function is not None
+    try:
+        group_and_priority(concurrency, handler.function, call.args, call.kwargs or {})
+    except TypeError as error:
+        raise cell.error(WrongArguments, handler, f"{name} was not begun: {error}") from None
+
+    ancestor = await _ancestor_with_slot(runner, StepAsk.of(call), runner.slots.queue_of(handler.name))
+    if ancestor is not None:
+        what = (
+            f"{name} was not begun: a run of {ancestor} waits for it while it holds a slot of the same concurrency= "
+            f"limit, which deadlocks once all slots are held by such runs. Give the child a handler of its own, or "
+            f"send it without waiting"
+        )
+        raise mark_final(cell.error(CallCycle, handler, what))
+
+
+async def _ancestor_with_slot(runner: WorkflowRunner, step: StepAsk | None, queue: str) -> str | None:
+    """Follow the waiting steps upwards through the store. Return the first actor whose run has a ticket for `queue`."""
+    cell = runner.cell
+    visited: set[str] = set()
+    while step is not None and step.item not in visited:
+        visited.add(step.item)
+        header_key = header_key_of(step.item)
+        note_keys = [lasting_record_key(header_key, name) for name in (EXTRAS_RECORD, PARENT_RECORD)]
+        found = await cell.store.find_items(step.row, [header_key, step.item, *note_keys])
+        try:
+            # A step that has just begun has no record yet.
+            is_waiting = header_key in found and (step.item not in found or decode_record(found[step.item]).is_open)
+            notes = {note.name: note for note in (decode_record(found[key]) for key in note_keys if key in found)}
+            extras = extras_in(notes[EXTRAS_RECORD]) if EXTRAS_RECORD in notes else NO_EXTRAS
+        except ValueError:
+            return None  # That run is damaged, which is no fault of this call.
+        if not is_waiting:
+            return None
+        class_name, key = actor_of_row(step.row) or ("", "")
+        if extras.ticket and (class_name, extras.queue) == (stored_name(cell.actor_class.actor), queue):
+            return display(class_name, key)
+        step = parent_in(notes)
+    return None
 
 
 class RunStarter:

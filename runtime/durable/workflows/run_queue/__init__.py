@@ -13,12 +13,5 @@ gets a new *ticket*, which all requests carry. A ticket that has left the run's 
 A repeated or late request is harmless: at worst it adds an entry whose ticket is gone, which step 4 removes. A slot is
 freed only after its run's end is in the store, so no timing can break a declared limit.
 
-* `node_queues` carries the requests between nodes.
-* `keeper` is the activation of one queue, and `actor` its class.
-* `stored_tickets` reads what the row of a run says about its ticket.
-* `declared` finds a run's queue, group and priority in the deployed code.
-* `rules` decides which runs start, and `head_cache` keeps the next ones in memory.
-* `ended_jobs` counts the runs that end on a node, for operators.
-
-The run's side is `lifecycle.run_slots`.
+Start at `rules`, which decides which runs start. The run's side is `lifecycle.run_slots`.
 """

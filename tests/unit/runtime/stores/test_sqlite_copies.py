@@ -315,7 +315,7 @@ async def test_a_node_that_ends_leaves_the_log_of_a_new_file_alone(here: Path) -
 
 
 async def test_a_deleted_wal_is_detected(here: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("ringcast.runtime.stores.sqlite.location.CHECK_INTERVAL", 0.0)
+    monkeypatch.setattr("ringcast.runtime.stores.sqlite.file.CHECK_INTERVAL", 0.0)
     async with opened(here) as store:
         await save(store, b"100")
         without_log(here)

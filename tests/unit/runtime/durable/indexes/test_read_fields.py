@@ -13,7 +13,7 @@ import pydantic
 import pytest
 
 from ringcast import DurableActor, index, register
-from ringcast.runtime.durable.indexes.read_fields import fields_read_by
+from ringcast.runtime.durable.indexes.saved_states import fields_read_by
 from ringcast.testing import cluster, simulated
 
 

@@ -11,8 +11,7 @@ from typing import Any
 import msgpack
 
 from ringcast import At, DurableActor, Node, testing
-from ringcast.runtime.durable.reminders.alarms import MIN_DELAY, STORE_REQUESTS_MAX
-from ringcast.runtime.durable.reminders.held_actors import BATCH
+from ringcast.runtime.durable.reminders.alarms import BATCH, MIN_DELAY, STORE_REQUESTS_MAX
 from ringcast.runtime.durable.reminders.reminders import TICKS_MAX
 from ringcast.runtime.durable.rows.reminder_table import Reminder, ReminderTable
 from ringcast.runtime.stores import Store

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from ringcast import NOT_SENT, StoreError
-from ringcast.runtime.durable.transactions.silence_watch import SilenceWatch
+from ringcast.runtime.durable.transactions.application_transaction import SilenceWatch
 from ringcast.testing import simulated
 
 Look = dict[str, float | None] | None

@@ -15,7 +15,7 @@ from ringcast import (
     tell,
     using,
 )
-from ringcast.runtime.durable.workflows.handles import admission
+from ringcast.runtime.durable.workflows.handles import starter
 from ringcast.runtime.durable.workflows.history.format import encode_record
 from ringcast.runtime.durable.workflows.lifecycle import run_table
 from ringcast.testing import cluster, simulated
@@ -138,7 +138,7 @@ async def test_what_cannot_be_written_stops_its_own_run_alone(monkeypatch: pytes
 
 @simulated(tls=True)
 async def test_the_arguments_of_an_actors_runs_have_a_limit_for_clients(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "BYTES_MAX", 1)
+    monkeypatch.setattr(starter, "BYTES_MAX", 1)
     async with cluster(1, hosts=[MODULE], config=NodeConfig(max_state_bytes=1024)) as c:
         job, of_client = c.ref(Job, "one"), (await c.client()).ref(Job, "one")
         for _ in range(10):

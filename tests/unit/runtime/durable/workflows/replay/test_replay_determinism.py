@@ -14,7 +14,7 @@ import anyio
 import pytest
 
 from ringcast import DurableActor, Node, NodeConfig, handler, tell
-from ringcast.runtime.durable.workflows.handles import admission
+from ringcast.runtime.durable.workflows.handles import starter
 from ringcast.testing import cluster, simulated
 
 calls: Counter[str] = Counter()
@@ -244,7 +244,7 @@ async def nothing(job: Job) -> None:
 
 @simulated()
 async def test_a_tell_without_room_for_its_run_leaves_the_actor_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "RUNS_MAX", 8)
+    monkeypatch.setattr(starter, "RUNS_MAX", 8)
     release["story"] = nothing
     async with cluster(1, hosts=[__name__], config=NodeConfig(max_state_bytes=1024)) as c:
         for _ in range(11):
