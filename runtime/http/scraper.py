@@ -90,7 +90,7 @@ class Scraper:
             self._latest = [*node_series(report), *usage_series(report), *finding_series(load), *process_series()]
             self._latest += self._classes.update(report["classes"])
             hosted = job_queues_of(self.reports.hosted_names())
-            self._latest += self._ended_jobs.update(self.reports.durable.ended_jobs.tallies, hosted)
+            self._latest += self._ended_jobs.update(self.reports.durable.runs.ended_jobs.tallies, hosted)
         return self._latest + self._health()
 
     def _health(self) -> list[Series]:

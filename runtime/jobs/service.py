@@ -331,7 +331,7 @@ class JobService(Service):
         has_duration = bool(job.times) and job.status != CANCELLED
         seconds = max(job.times[-1] - job.times[-2], 0) / 1000 if has_duration else None
         queue = f"{function.stored_name}.{JOB_HANDLER}"
-        self._durable.ended_jobs.count(queue, job.status, seconds, self.host.wall_clock.now())
+        self._durable.runs.ended_jobs.count(queue, job.status, seconds, self.host.wall_clock.now())
 
     # ---- schedules ----
 

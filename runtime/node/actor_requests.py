@@ -149,7 +149,7 @@ class ActorRequests:
         self, request: dict[str, Any], recorded: Audit, on_progress: OnProgress | None
     ) -> dict[str, Any]:
         with recorded(ids=_ids_in(request)) as results:
-            answer = await self._durable.operate_on_unsent(request["what"], request.get("ids"), on_progress)
+            answer = await self._durable.unsent.answer(request["what"], request.get("ids"), on_progress)
             results.update(ids=_ids_in(answer))
         return answer
 

@@ -43,7 +43,7 @@ def vitals_of(instance: NodeInstance) -> Vitals:
     )
     if state != "running":
         reasons.append(_NOT_RUNNING[state])
-    elif (loss := instance.parts.durable.store_loss) is not None:
+    elif (loss := instance.parts.store.failures.loss) is not None:
         reasons.append(f"the node's store was {loss}, so it can save nothing")
     elif why := instance.parts.store.why_unfit():
         reasons.append(why)

@@ -189,7 +189,7 @@ class NodeInstance:
     @property
     def is_ready(self) -> bool:
         """See `Node.ready`."""
-        is_serving = self.is_running and self.parts.gate.is_open and self.parts.durable.store_loss is None
+        is_serving = self.is_running and self.parts.gate.is_open and self.parts.store.failures.loss is None
         return is_serving and self.hosts_its_classes and not self.parts.store.why_unfit()
 
     @property

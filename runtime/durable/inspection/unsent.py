@@ -3,6 +3,9 @@
 They come from five places: the outboxes of active actors, the lists of failed runs, the ledgers of jobs, transactional
 enqueue, and the rows of inactive senders (see `orphaned_messages`). An entry is *stuck* if it is dead-lettered or holds
 up its channel.
+
+Rejected: listing everything from the store. Only a sender's memory has the tries and the latest error of a message that
+holds up its channel. Reports and metrics need the counts without a read, and also while the store is unavailable.
 """
 
 import asyncio
@@ -95,7 +98,7 @@ class Unsent:
         return list(islice(chain(self._stuck_messages(), single_runs, grouped_runs), limit))
 
     def describe_dead_lettered(self) -> list[dict[str, Any]]:
-        """Describe the dead-lettered messages, without any runs."""
+        """Describe the dead-lettered messages, without any runs. Of the enqueued ones, only the first are known."""
         return [message for message in self._stuck_messages() if message["is_put_aside"]]
 
     def count_runs(self) -> int:

@@ -6,13 +6,13 @@ from ...transport import rpc
 
 if TYPE_CHECKING:
     from ...activation.host import Host
-    from ..outbox.relay import NodeRpc
+    from ...routing.node_calls import NodeCalls
 
 
 class ErasedLines:
     """Both ends of `rpc.FORGET_LINES` on one node."""
 
-    def __init__(self, host: Host, node_calls: NodeRpc) -> None:
+    def __init__(self, host: Host, node_calls: NodeCalls) -> None:
         self._host = host
         self._node_calls = node_calls
         node_calls.serve(rpc.FORGET_LINES, self._answer)

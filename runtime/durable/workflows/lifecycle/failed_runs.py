@@ -6,7 +6,7 @@ them. When that activation goes idle, the node keeps this list, and its polls sk
 
 import contextlib
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from .....actors.messages import concurrency_of
 from .....actors.ref import is_spawned
@@ -16,6 +16,7 @@ from ..run_queue.declared import queue_of
 
 if TYPE_CHECKING:
     from ....activation.placement.hosted_classes import HostedClass
+    from ..node_workflows import NodeWorkflows
     from .run import WorkflowRun
 
 
@@ -64,22 +65,6 @@ def _failure_of(actor_class: HostedClass, run: WorkflowRun, error: str) -> RunFa
     return RunFailure(cause_of(actor_class, run.header.method, error), run.id, error, at)
 
 
-class FailedRunsOfNode(Protocol):
-    """The node's side of these lists.
-
-    Attributes:
-        failed: The list of each actor that has any such run, by the actor's class and key.
-    """
-
-    failed: dict[tuple[HostedClass, Any], FailedRuns]
-
-    async def resolve_failed(
-        self, actor_class: HostedClass, key: Any, ids: Collection[str] | None, *, is_retry: bool
-    ) -> tuple[list[str], str | None]:
-        """Retry or drop runs of an actor, activating it if necessary. Return their ids, or why that was not saved."""
-        ...
-
-
 class FailedRuns:
     """The failed and the blocked runs of one actor. Operators' commands treat it like an outbox with stuck messages.
 
@@ -89,7 +74,7 @@ class FailedRuns:
         due: Once the activation has gone idle, the Unix time at which the actor has other work. None before that.
     """
 
-    def __init__(self, node: FailedRunsOfNode, actor_class: HostedClass, key: Any) -> None:
+    def __init__(self, node: NodeWorkflows, actor_class: HostedClass, key: Any) -> None:
         self.dead_lettered: dict[str, dict[str, Any]] = {}
         self.failures: dict[str, RunFailure] = {}
         self.due: float | None = None

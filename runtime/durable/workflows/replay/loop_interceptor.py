@@ -11,24 +11,14 @@ loop as always. Tasks and futures remain those of the real loop, so a handler ca
 
 import asyncio
 from contextvars import Context, copy_context
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from ringcast.interpreter.scheduling_shadows import Callback, SchedulingShadows
 
 from .....actors.turn import BetweenSteps, current_turn, running_turn
-from .ready_queue import ReadyQueue
 
-
-class CallbackScheduler(Protocol):
-    """Takes the callbacks and timers of one execution."""
-
-    interceptor: LoopInterceptor
-    ready_queue: ReadyQueue
-    is_closed: bool
-
-    def set_timer(self, when: float, callback: Callback, args: tuple[Any, ...], context: Context) -> object:
-        """Set a timer for the loop time `when`, and return a stand-in for its `asyncio.TimerHandle`."""
-        ...
+if TYPE_CHECKING:
+    from .scheduler import ReplayScheduler
 
 
 class LoopInterceptor(SchedulingShadows):
@@ -70,7 +60,7 @@ class LoopInterceptor(SchedulingShadows):
             return self._real_call_later(delay, callback, *args, context=context)
         return scheduler.set_timer(self._loop.time() + delay, callback, args, context or copy_context())
 
-    def _scheduler_for(self, context: Context | None) -> CallbackScheduler | None:
+    def _scheduler_for(self, context: Context | None) -> ReplayScheduler | None:
         """Return the scheduler that takes a callback with this context, or None if the real loop takes it.
 
         Only a workflow's code between its steps is diverted. The code inside a step has another kind of turn.
@@ -78,6 +68,6 @@ class LoopInterceptor(SchedulingShadows):
         turn = running_turn() if context is None else context.get(current_turn)
         if type(turn) is not BetweenSteps:
             return None
-        scheduler: CallbackScheduler = turn.steps.scheduler
+        scheduler: ReplayScheduler = turn.steps.scheduler
         # The context may belong to a workflow on another loop, or to an execution that is over.
         return scheduler if scheduler.interceptor is self and not scheduler.is_closed else None

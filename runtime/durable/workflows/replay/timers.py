@@ -12,38 +12,24 @@ import asyncio
 import math
 from collections.abc import Callable
 from contextvars import Context
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any
 
 from ringcast.interpreter.event_loop import anyio_scope_of, ends_a_sleep
 
 from ..history.format import encode_timer_origin, timer_origin
 from ..history.records import INTERNAL, TIMER, StepRecord, StepStatus, TimerOrigin
-from .loop_interceptor import LoopInterceptor
 from .outline import HistoryOutline
-from .ready_queue import ReadyQueue
 from .task_identity import TaskIdentity
 from .tasks import WorkflowTasks
+
+if TYPE_CHECKING:
+    from .scheduler import ReplayScheduler
 
 TIMER_PREFIX = f"{INTERNAL}{TIMER}"
 """The beginning of the name of each timer's record."""
 
 TIMERS_RECORDED = 256
 """How many timers may fire without a step in between before further ones get no record. So polling fills no store."""
-
-
-class TimerOwner(Protocol):
-    """The scheduler, as its timers see it."""
-
-    interceptor: LoopInterceptor
-    ready_queue: ReadyQueue
-
-    def timer_is_due(self, timer: WorkflowTimer) -> None:
-        """Take a timer whose time has come, and fire it when its turn comes."""
-        ...
-
-    def timer_is_cancelled(self, timer: WorkflowTimer) -> None:
-        """Forget a timer that the workflow has cancelled."""
-        ...
 
 
 class WorkflowTimer:
@@ -61,7 +47,7 @@ class WorkflowTimer:
 
     def __init__(
         self,
-        owner: TimerOwner,
+        owner: ReplayScheduler,
         loop: asyncio.AbstractEventLoop,
         when: float,
         callback: Callable[..., object],

@@ -413,7 +413,9 @@ async def test_a_pause_lets_running_jobs_finish_and_survives_a_restart(tmp_path:
     async with new_node(store) as node:
         assert f"there are: {QUEUE}, many.notify.run" in (await command(node, "runs pause many.Mail.book")).error
         await start(node.ref(Mail, 0).send, 0, waits=True)
-        await eventually(lambda: any(one.summary.running for one in node._parts.durable.active_run_queues()), TIMEOUT)
+        await eventually(
+            lambda: any(one.summary.running for one in node._parts.durable.runs.run_queues.keepers()), TIMEOUT
+        )
         await answer(node, f"runs pause {QUEUE}")
         await answer(node, "runs pause many.notify.run")  # It has never had a job.
         await start(node.ref(Mail, 1).send, 1)

@@ -109,7 +109,7 @@ async def test_a_job_ends_once_whatever_happens_to_its_attempts_and_its_failure(
 
     async with cluster(1) as c:
         await c.node(0).run(fail_and_cancel)
-        tally = c.node(0).node._parts.durable.ended_jobs.tallies["shown.mail.run"]
+        tally = c.node(0).node._parts.durable.runs.ended_jobs.tallies["shown.mail.run"]
         assert tally.by_status == {"done": 0, "failed": 1, "cancelled": 1}
         assert tally.seconds == pytest.approx(1, abs=0.1)
 
@@ -270,7 +270,8 @@ async def test_two_hundred_functions_fit_into_a_report_and_into_the_overview() -
         node = c.node(0).node
         for number in range(200):
             for age in range(540, 0, -9):
-                node._parts.durable.ended_jobs.count(f"shop.tasks:job_{number}.run", "done", age / 7, time.time() - age)
+                ended_jobs = node._parts.durable.runs.ended_jobs
+                ended_jobs.count(f"shop.tasks:job_{number}.run", "done", age / 7, time.time() - age)
         found = await report(c.node(0))
         [member] = node._instance.reports.member_rows()
     assert len(json.dumps(found.get("ended_jobs"))) < 200 * 140

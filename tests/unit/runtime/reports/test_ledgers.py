@@ -50,7 +50,7 @@ async def first() -> None:
 
 
 async def ask(node: ClusterNode, what: str, **details: Any) -> Any:
-    return await node.run(lambda it: it._parts.durable.operate_on_unsent(what, details.get("ids")))
+    return await node.run(lambda it: it._parts.durable.unsent.answer(what, details.get("ids")))
 
 
 async def queue_of(c: Cluster, function: Any) -> Any:
