@@ -12,6 +12,9 @@ as those of its owner, and then tells nothing about that dict.
 
 A thread may change a record at any moment. So the note of what a record refers to must be older than the bytes that are
 kept with it. Otherwise a change between the two would be in the note and not in the bytes, and would never be packed.
+
+Rejected: tracking assignments with proxies or ``__setattr__``, which misses changes through an alias or ``__dict__``;
+comparing by equality, which confuses ``True`` with ``1``.
 """
 
 import functools

@@ -2,6 +2,10 @@
 
 A wrapper or a subclass may change what it writes, for example by compressing it. A method that it merely inherits or
 passes on would then read and remove rows behind its back. So such a method counts only beside the store's `write`.
+
+The cluster's register is exempt: it holds no application data, and all members must use the same one.
+
+Rejected: asking whether a store has a method, because wrappers and base classes can supply one without its knowledge.
 """
 
 from collections.abc import Iterable

@@ -5,6 +5,9 @@ such as the length of a stored list. A write names the version that it replaces,
 row has if the write commits, and can describe the new one as a patch of that.
 
 The row ends up with the same bytes either way.
+
+Rejected: a separate column or item for those first bytes. PostgreSQL and Redis would not log the state again, but a row
+would no longer be whole.
 """
 
 import sys

@@ -6,6 +6,9 @@ dataclass, an honest retry has other bytes than the first call.
 Only a digest of the first call is retained, and it does not say which fields there were. So this module guesses: it
 encodes the retry's arguments again without some of the fields that have their default, until a digest matches or the
 allowance is used up. A *record* is a dataclass, a struct, a model or a named tuple.
+
+Rejected: leaving defaults out of the digest. After a default has changed, an honest retry would be refused, and a call
+with the new default would get the stored reply of one with the old.
 """
 
 import contextlib

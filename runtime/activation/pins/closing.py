@@ -8,6 +8,9 @@ leaving node, and so arrives there later than what they have sent since. The nex
 
 If all hosts leave, the next owner's drain may end before the steps do. It then returns the waiting tells to the holder,
 which handles them as the last node.
+
+Rejected: an ordinary pin, under which a kill during the drain loses the waiting tells; and keeping the messages on
+their senders, because in a deployment those stop next, and clients would need the same logic.
 """
 
 from typing import TYPE_CHECKING

@@ -7,6 +7,9 @@ A version that returns has replaced the others once its node is the eldest of th
 Old code that only runs beside the present release never gets there, and so cannot hide that the next one is a renaming.
 
 A write that fails is given up. The history is then less complete, and a node without it can still do its work.
+
+Rejected: trusting any version that has neither of two fields, since the release before the old field was added is one;
+going by the order of starts alone, since old code may start beside the present release.
 """
 
 import asyncio

@@ -12,4 +12,7 @@ travels backwards, from the application's connection pool to the store:
 Each stage has a queue for each handler, and a handler that causes little of the load *goes ahead* of the backlog.
 
 `rules` has the decisions that need no event loop.
+
+Rejected: a default limit on running workflows, which deadlocks runs that wait for each other; a fixed share of the
+pool, which leaves connections unused.
 """

@@ -4,6 +4,9 @@ Both are derived from a copy that is decoded from the bytes of the write, and ne
 thread may have changed those since they were encoded, and an index function or a serializer could change them, for
 example by reading a `functools.cached_property`. A copy takes over those records of the last one whose bytes are the
 same, and that nobody has changed; see `decoded_records`.
+
+Rejected: deriving them from the live objects to save that decoding. Adding a view could then change an application's
+results.
 """
 
 import os

@@ -8,6 +8,8 @@ the first of its channel, or a late repetition from a paused node. Only the firs
 
 The reply target of the message's envelope is its delivery attempt, whose `sender` is the id of the channel. The row's
 items cache the receipts.
+
+Rejected: stored replies, or receipts that expire, because a paused node may repeat a message at any time.
 """
 
 import asyncio

@@ -10,6 +10,9 @@ the stamp is put where decoding loses it:
   `value_bytes`). A state that is a list or a scalar has no room, and no stamp.
 
 The `CallStamp` of a reminder's arguments is another attribute of such an exception, in the reminder's own policy.
+
+Rejected: comparing every state on load, or one digest of all types, which stop programs whose annotations were never
+exact; an item beside the row, which costs a read at each activation and goes stale after a rollback.
 """
 
 import functools

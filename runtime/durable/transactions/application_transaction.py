@@ -13,6 +13,10 @@ Both sides limit how long they wait for a silent other. The server ends a transa
 or from the write on for ``store_timeout``, so that a vanished node does not keep the next owner from its row. The node
 cuts a connection that does not answer one of ringcast's own statements within ``store_timeout``. The application's
 statements may take any time, so a `SilenceWatch` looks after those.
+
+Rejected: a marker row that commits first and holds a step's result. It would work with any database, but would not
+cover the state, reply or message, and it needs a second commit and a table that erasure, restores and retries must keep
+consistent. Also a time limit on the handler's statements, which would fail a slow one on every attempt.
 """
 
 import asyncio

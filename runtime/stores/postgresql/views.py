@@ -6,6 +6,9 @@ any other relation of that name.
 Parsing a state takes many times as long as a report needs for it. So a trigger parses each once, into a column beside
 the item's value. An item that was written before there was a trigger, as by a restore, is parsed when it is read.
 
+Rejected: parsing in the view alone, which makes reports far slower than those over a table, and keeping only the parsed
+column. The text is the smaller part of a save's cost, and it is what ``ringcast store backup`` copies.
+
 References:
     PostgreSQL documentation, "CREATE VIEW", on updatable views; "Rules and Privileges".
 """

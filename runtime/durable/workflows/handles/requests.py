@@ -1,4 +1,7 @@
-"""Answers the requests of a `RunHandle` that have one reply: ``status``, ``steps`` and ``cancel``. Each is a turn."""
+"""Answers the requests of a `RunHandle` that have one reply: ``status``, ``steps`` and ``cancel``. Each is a turn.
+
+A handle's operations are messages named after their handler, so routing, limits and authorization need no second path.
+"""
 
 import asyncio
 from typing import TYPE_CHECKING, Any

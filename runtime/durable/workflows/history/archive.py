@@ -5,6 +5,9 @@ activation loads none of them, and they do not keep its state from expiring.
 
 From its expiry on, a run is treated as unknown. Some time later a node finds it through the index, and removes its
 items without activating the actor.
+
+Rejected: a row for each run, whose end could not be saved with its actor; expiry by the row's due time, which would
+activate the actor and renew its state.
 """
 
 from collections.abc import AsyncIterator, Iterable

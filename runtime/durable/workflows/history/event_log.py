@@ -11,6 +11,8 @@ it, and so adds no restart. Therefore a follower's *position* carries what is ne
 the activation, the number of events that it has seen, and a short hash, or *tag*, of each step that had unsaved events
 at that moment. A follower that comes back with a position beyond the cut continues at the cut. It gets a restart of its
 own for each of the tagged steps, before that step's next item.
+
+Rejected: a write at a try's first item, in place of those tags.
 """
 
 import re

@@ -7,6 +7,9 @@ the loop's `call_soon`, `call_at` or `call_later`.
 So while workflow code executes, and only then, these three methods are shadowed by attributes on the loop object. A
 callback whose context is that of a workflow between its steps goes to that workflow's scheduler. Any other goes to the
 loop as always. Tasks and futures remain those of the real loop, so a handler can still await anything.
+
+Rejected: letting the loop spin a few times, which fails for deeply nested `gather`, is slow on a busy node and sees no
+timeouts; a separate event loop for each run, on which a handler could await nothing from outside.
 """
 
 import asyncio
