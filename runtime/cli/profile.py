@@ -1,6 +1,7 @@
 """`ringcast profile`: which handlers, jobs and tasks use the processor."""
 
 import asyncio
+import contextlib
 import sys
 from collections import defaultdict
 from collections.abc import Sequence
@@ -22,6 +23,7 @@ from .progress import ProgressLine
 from .tables import Figure, print_line, print_sentence, print_unanswered, show
 
 ROWS_SHOWN = 20
+ABANDON_SECONDS = 2.0
 
 
 class WorkRow(TypedDict):
@@ -103,13 +105,20 @@ async def _sample(
     async def sample(member: Answer) -> tuple[Answer, Answer | NoAnswerError]:
         try:
             return member, await request_to_end(inquiry, member, "profile", {"seconds": seconds}, show_progress)
+        except asyncio.CancelledError:  # Otherwise the node would sample on, and refuse other profiles meanwhile.
+            with contextlib.suppress(NoAnswerError, TimeoutError):
+                async with asyncio.timeout(ABANDON_SECONDS):
+                    await inquiry.request(member, "abandon profile", {})
+            raise
         except NoAnswerError as error:
             if "it asks for 'profile'" in str(error):  # Until 0.14.
                 return member, RefusedError("it runs ringcast 0.12, which cannot be profiled; upgrade it")
             return member, error
 
     try:
-        return await asyncio.gather(*map(sample, members.values()))
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(sample(member)) for member in members.values()]
+        return [task.result() for task in tasks]
     finally:
         progress.close()
 

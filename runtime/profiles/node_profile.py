@@ -39,6 +39,11 @@ class NodeProfiler:
         self._host = host
         self._workers = workers
         self._is_sampling = False
+        self._is_abandoned = False
+
+    def abandon(self) -> None:
+        """End the present profile early, because its command was interrupted."""
+        self._is_abandoned = True
 
     async def profile(self, seconds: float) -> dict[str, Any]:
         """Return the ``stacks`` of so many seconds, each a `SampledStack`, and what is ``missing``, if anything."""
@@ -51,6 +56,7 @@ class NodeProfiler:
         if self._is_sampling:
             raise RingcastError("another profile is being taken; try again when that has ended")
         self._is_sampling = True
+        self._is_abandoned = False
         try:
             found = await self._sample(seconds)
         finally:
@@ -71,7 +77,7 @@ class NodeProfiler:
             await in_thread(_send, sampler, self._declared())
             await in_thread(sampler.stdout.readline)
             deadline = monotonic() + seconds
-            while (left := deadline - monotonic()) > 0:
+            while (left := deadline - monotonic()) > 0 and not self._is_abandoned:
                 workers = self._workers.processes()
                 for worker in workers - admitted:
                     worker.admit_sampler(sampler.pid)
@@ -123,5 +129,6 @@ def _why_missing(refusals: list[str]) -> str | None:
         return None
     return (
         f"{len(refusals)} of its processes could not be read ({refusals[0]}). Linux allows that to a process of the "
-        "same user if kernel.yama.ptrace_scope is at most 1, and if the node has not changed its user after its start"
+        "same user if kernel.yama.ptrace_scope is at most 1, and if the node has not changed its user after its start. "
+        "At 1, a worker must also admit the sampler, which it cannot while C code holds the GIL"
     )

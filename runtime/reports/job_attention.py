@@ -91,7 +91,7 @@ def _refused(reports: list[NodeReport]) -> Iterator[Attention]:
         detail = (
             "A node has refused them, usually because its code is older than the sender's. They are kept as "
             "dead-lettered messages, which `ringcast state unsent` lists. Finish the deployment, then run "
-            "`ringcast state retry ID`."
+            "`ringcast state retry --all`."
         )
         yield finding("refused_jobs", what, detail)
 
@@ -128,7 +128,7 @@ def _of_queue(queue: RunQueueRow) -> Iterator[Attention]:
         what = f"The job queue {name} has stopped, because blocked runs hold all of its slots"
         detail = (
             f"`ringcast runs list {blocked_runs}` lists them. Deploy compatible code, "
-            "or use `ringcast runs cancel ID --force`."
+            f"or use `ringcast runs cancel {blocked_runs} --force`."
         )
         yield finding("stopped", what, detail)
 

@@ -4,8 +4,10 @@ import asyncio
 import importlib
 import json
 import os
+import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -224,3 +226,32 @@ async def test_tasks_has_the_line_of_a_task(node: Node) -> None:
     task = asyncio.ensure_future(node.submit(nap, 60))
     await until_shown(node, line_of("task"), "tasks")
     task.cancel()
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+async def test_ctrl_c_ends_the_sampling_on_the_node(node: Node) -> None:
+    words = "profile", "--seconds=600", f"--node={node.address}", f"--cluster={node.cluster}"
+    process = await asyncio.create_subprocess_exec(sys.executable, "-m", "ringcast", *words, stderr=subprocess.PIPE)
+    assert process.stderr is not None
+    async with asyncio.timeout(60):
+        assert b"sampling" in await process.stderr.readline()
+        process.send_signal(signal.SIGINT)
+        await process.wait()
+    await until_shown(node, '"silent": []', "profile", "--seconds=0.1", "--json")
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
+def test_a_profile_needs_no_root() -> None:
+    as_user: dict[str, Any] = {"user": 65534, "group": 65534, "extra_groups": []} if os.getuid() == 0 else {}
+    try:
+        subprocess.run([sys.executable, "-c", "import ringcast"], check=True, **as_user)
+    except PermissionError, subprocess.CalledProcessError:
+        pytest.skip("only root may read this Python or this checkout")
+    with tempfile.TemporaryDirectory() as home:
+        os.chmod(home, 0o777)
+        command = [sys.executable, "-m", "tests.integration.profiled_node"]
+        environment = {"HOME": home, "PATH": os.defpath}
+        output = subprocess.check_output(command, cwd=Path(__file__).parents[2], env=environment, **as_user)
+    found = json.loads(output)
+    assert (found["missing"], found["silent"]) == ([], [])
+    assert {line_of("burn"), line_of("handler")} <= {row["line"] for row in found["work"]}
