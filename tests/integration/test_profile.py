@@ -243,15 +243,16 @@ async def test_ctrl_c_ends_the_sampling_on_the_node(node: Node) -> None:
 @pytest.mark.skipif(sys.version_info < (3, 15), reason="needs Python's sampler")
 def test_a_profile_needs_no_root() -> None:
     as_user: dict[str, Any] = {"user": 65534, "group": 65534, "extra_groups": []} if os.getuid() == 0 else {}
-    try:
-        subprocess.run([sys.executable, "-c", "import ringcast"], check=True, **as_user)
-    except PermissionError, subprocess.CalledProcessError:
-        pytest.skip("only root may read this Python or this checkout")
+    python = os.path.realpath(sys.executable)  # The links to it may lead through root's own folders.
+    paths = os.pathsep.join(map(os.path.realpath, [Path(__file__).parents[2], *sys.path]))
     with tempfile.TemporaryDirectory() as home:
         os.chmod(home, 0o777)
-        command = [sys.executable, "-m", "tests.integration.profiled_node"]
-        environment = {"HOME": home, "PATH": os.defpath}
-        output = subprocess.check_output(command, cwd=Path(__file__).parents[2], env=environment, **as_user)
+        options: dict[str, Any] = {"cwd": home, "env": {"HOME": home, "PYTHONPATH": paths}, **as_user}
+        try:
+            subprocess.run([python, "-c", "import ringcast, msgpack"], check=True, **options)
+        except PermissionError, subprocess.CalledProcessError:
+            pytest.skip("only root may read this Python or this checkout")
+        output = subprocess.check_output([python, "-m", "tests.integration.profiled_node"], **options)
     found = json.loads(output)
     assert (found["missing"], found["silent"]) == ([], [])
     assert {line_of("burn"), line_of("handler")} <= {row["line"] for row in found["work"]}
