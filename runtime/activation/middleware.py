@@ -14,6 +14,7 @@ from ringcast.errors import ConfigError
 from ringcast.interpreter.task_state import is_plain_async_def
 
 from ...actors.actor import Actor
+from ...actors.signatures import signature
 from .context.activation_context import ActivationContext, caller_of
 from .messages.envelope import Envelope
 from .turns.handlers import Invoke
@@ -98,7 +99,7 @@ def checked_middleware(given: Iterable[Middleware]) -> tuple[Middleware, ...]:
 def _can_be_middleware(function: Any) -> bool:
     """Return whether something takes two arguments and may return an awaitable. Callable objects are trusted to."""
     try:
-        inspect.signature(function).bind(None, None)
+        signature(function).bind(None, None)
     except TypeError, ValueError:
         return False
     if inspect.isasyncgenfunction(function) or inspect.isclass(function):

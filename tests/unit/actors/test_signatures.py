@@ -1,15 +1,19 @@
 """Actor classes may use annotations that cannot be resolved at run time."""
 
 import inspect
+from dataclasses import InitVar, dataclass, field
 from typing import TYPE_CHECKING
 
 import pytest
 
-from ringcast import Actor, DurableActor, props
+from ringcast import Actor, ConfigError, DurableActor, Node, props
 from ringcast.actors.actor import actor_type
+from ringcast.runtime.codec.dataclass_kind import _init_variable_defaults
 
 if TYPE_CHECKING:
     from decimal import Decimal
+
+    from ringcast import Call
 
     Reason = str
 
@@ -41,6 +45,26 @@ def test_a_state_is_made_without_arguments_whatever_its_annotations_name() -> No
         async def price(self) -> None: ...
 
     assert "price" in actor_type(Shop).messages
+
+
+def test_a_middleware_names_the_type_of_its_call_for_type_checkers_only() -> None:
+    async def passing(call: Call, proceed: Later) -> None: ...
+
+    Node(middleware=[passing])
+    with pytest.raises(ConfigError, match="takes"):
+        Node(middleware=[test_signature_evaluates_annotations_in_these_tests])
+
+
+def test_a_record_computes_a_new_field_whatever_its_post_init_names() -> None:
+    @dataclass
+    class Priced:
+        discount: InitVar[Decimal | None] = None
+        total: int = field(init=False)
+
+        def __post_init__(self, discount: Decimal | None) -> None:
+            self.total = 1
+
+    assert _init_variable_defaults(Priced) == [None]
 
 
 class Later: ...

@@ -223,7 +223,7 @@ def callables_of(exported: object) -> Iterator[Any]:
                     yield function
 
 
-@pytest.mark.parametrize("module", PUBLIC)
+@pytest.mark.parametrize("module", [pytest.param(m, marks=pytest.mark.slow) if m in ADAPTERS else m for m in PUBLIC])
 def test_the_signature_of_every_public_callable_can_be_read(module: str) -> None:
     """Annotations that name an import for type checkers must stay text, or `inspect.signature` raises."""
     imported = pytest.importorskip(module, exc_type=ImportError)

@@ -78,7 +78,8 @@ def test_dask_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
 )
 def test_an_agent_adapter_names_its_extra(adapter: str, library: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, library, None)
-    monkeypatch.delitem(sys.modules, f"ringcast.{adapter}", raising=False)
+    for imported in [name for name in sys.modules if name.startswith(f"ringcast.{adapter}")]:
+        monkeypatch.delitem(sys.modules, imported)
     with pytest.raises(ImportError, match=rf"ringcast\[{adapter.replace('_', '-')}\]"):
         importlib.import_module(f"ringcast.{adapter}")
 
