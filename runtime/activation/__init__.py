@@ -19,20 +19,5 @@ the node that owns its key; a *spawned* actor is started by a parent, and restar
 Each layer imports only those below it, and a contract in .ci/layers.toml keeps it so. The exceptions are annotations:
 the parts of a cell or a host are handed their owner, and name its type.
 
-* `host` creates and removes cells, and admits messages to them.
-* `eviction` ends activations that are idle, that move, or whose node leaves or is lost. `host_services` has what a
-  client shares with a host.
-* `pins` keeps single keys on this node although the ring gives them to another.
-* `cell` starts turns, `draining` works through a mailbox, and `cell_state` has what they work on.
-* `interfaces` and `tracer` are the protocols through which this package calls the services.
-* `context` is what the application's code sees: `Context`, timers, explicit turns and conditions. `middleware` wraps
-  its handlers.
-* `lifecycle` starts and ends one activation. `overload` refuses calls that would be late.
-* `turns` calls handlers, and deals with side turns, streams, errors and cancellation.
-* `tasks` has the pooled tasks in which turns run, and tracks the tasks that handlers start.
-* `messages` has envelopes, the mailbox and idempotency keys.
-* `placement` knows which node owns an actor, and whether this node may run it now.
-* `wall_clock` notices when the machine's clock jumps.
-
-runtime/README.md follows one message through them.
+Start with `host` and `cell`. runtime/README.md follows one message through the layers.
 """

@@ -2,7 +2,8 @@
 
 One answer of the store, or one loop of tells, can make thousands of tasks ready. They would all run before the loop
 reads a socket again. Here they wait in a line for each *kind* of work, and the lines take turns to start one timed
-batch. This does not limit the requests that are with the store, so a distant database stays as busy.
+batch. This does not limit the requests that are with the store, so a distant database stays as busy. Pages are
+read from the store whole, and only processed in batches, because smaller ones would cost round trips.
 
 Unlike the work of `slices`, a piece runs users' code, whose cost cannot be estimated. It is measured instead: the tasks
 that a batch has woken run in the next iteration, between two callbacks that read the clock.

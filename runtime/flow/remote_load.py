@@ -42,16 +42,11 @@ class MeasuredCall(Protocol):
         """Whether the finished call got a reply from its handler."""
         ...
 
-    def cancelled(self) -> bool:
-        """See `asyncio.Future`."""
-        ...
+    def cancelled(self) -> bool: ...
 
-    def exception(self) -> BaseException | None:
-        """See `asyncio.Future`."""
-        ...
+    def exception(self) -> BaseException | None: ...
 
-    def add_done_callback(self, callback: Callable[[Self], object], /) -> None:
-        """See `asyncio.Future`."""
+    def add_done_callback(self, callback: Callable[[Self], object], /) -> None: ...
 
 
 class _Share:

@@ -73,7 +73,6 @@ class Throttle:
     """Lets a limited number of tasks pass per loop iteration, in order of arrival."""
 
     def __init__(self, limit: int) -> None:
-        """Allow `limit` tasks per iteration."""
         self._limit = limit
         self._passed = 0
         self._waiting: deque[asyncio.Future[None]] = deque()

@@ -14,7 +14,6 @@ class WithheldTracebacks:
     """The log of one node for failed calls from outside the cluster."""
 
     def __init__(self, node_id: str) -> None:
-        """Log under the id of this node."""
         self._log = get_logger("ringcast").bind(node=node_id)
         self._node_id = node_id
 

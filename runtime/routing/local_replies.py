@@ -33,7 +33,6 @@ class LocalReplyTarget:
     """
 
     def __init__(self, router: Router, peer: str) -> None:
-        """Create the reply target for the calls of `router`."""
         self.peer = peer
         self._router = router
         self._calls = router.calls

@@ -13,13 +13,6 @@ To *halt* an actor is to end its activation and keep its cell and mailbox, for a
 *held* gets a cell, and starts only when its supervisor says so. `runtime.activation` explains cells, and
 `runtime.links` explains limited nodes.
 
-`supervision.Supervision` holds the parts on one node, and is the only door for the rest of the runtime.
-
-* `rules` decides which children to stop and start. It does no I/O.
-* `spawning` creates actors, stops them, and reports their ends to the registry.
-* `names` keeps one actor for each class and name, with the arguments that the running code asks for.
-* `trees` carries reports from children to supervisors, and orders back, also across nodes.
-* `watches` tells watchers of an actor's end, and keeps always-on keyed actors running.
-* `rebalancing` moves running actors to nodes that have fewer.
-* `rejoining` brings actors back after their node was fenced.
+Start with `supervision.Supervision`, which holds the parts on one node, and is the only door for the rest of the
+runtime. `rules` has the decisions, without I/O.
 """

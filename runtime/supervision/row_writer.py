@@ -24,7 +24,6 @@ class RowWriter:
     """Writes the changes of one node's spawned actors to the registry."""
 
     def __init__(self, host: HostServices, registry: Registry) -> None:
-        """Create a writer whose writes run as background tasks of `host`."""
         self._host = host
         self._registry = registry
         self._writes: dict[RowId, asyncio.Task[None]] = {}

@@ -6,20 +6,5 @@ is sent in *pieces*, between the batches, so that it does not hold up small ones
 
 Reconnecting is left to `runtime.links`. The membership protocol has its own transport, in `discovery.transport`.
 
-The wire format, which other releases share. Read this first:
-
-* `frames` defines the frames, and `rpc` the requests that one node's runtime makes to another's.
-* `turn_effects` identifies the frames that must not be sent without a lease.
-
-The connection:
-
-* `connection` reads and writes, for the link that `receiver` describes. `dial` is the connecting side's handshake.
-* `large_sender` schedules the pieces, and `large_messages` tracks each message.
-* `offers` passes the large parts through shared memory instead, if the peer is on this machine.
-* `tensor_gate` holds the first tensor back while PyTorch is imported.
-
-Limits:
-
-* `peer_limits` limits what a peer may send, and `pending_handshakes` the connections that have not sent a hello.
-* `liveness` aborts a connection whose peer has stalled or vanished.
+Read `frames` and `rpc` first, which define the wire format that other releases share, and then `connection`.
 """

@@ -7,6 +7,8 @@ deadline does not say how urgent it is, and has a lane for each handler.
 Lanes share the loop by time, so that none starves. The most urgent of those that have work gets half, and the others
 divide the rest. A lane that needs less than its share is served almost at once.
 
+Rejected: strict priority for urgent calls, which starves stored work.
+
 References:
     P. Goyal, H. M. Vin, H. Cheng, "Start-time Fair Queueing", SIGCOMM 1996.
 """

@@ -4,8 +4,8 @@ A *group* is the actors of one class that may run on the same nodes. A *step* mo
 *giver*, to another, the *taker*. There is no coordinator: each node that runs such actors asks all members for their
 *inventories* and computes the same next step, and only the giver acts.
 
-* `planning` chooses the step. It does no I/O.
-* `inventory` counts one node's actors.
-* `rebalancer` decides when to ask, and which actors go.
-* `transfers` moves one actor, and returns it if it cannot start.
+Start with `planning`, which chooses the step without I/O.
+
+A move or a deactivation costs an actor its memory, and only its class knows whether that is acceptable. So
+``rebalance`` and ``max_active`` are class keywords, which also take effect with a deployment.
 """

@@ -2,6 +2,8 @@
 
 Invariant: each step makes its group more even, or leaves that as it is and makes the nodes' totals more even. So the
 steps come to an end, and a settled cluster makes none.
+
+Rejected: moving by hash, which splits four actors unevenly over two nodes in five cases out of eight.
 """
 
 from collections import Counter

@@ -7,7 +7,5 @@ A *fence* ends all of a node's activations, because the node was cut off or its 
 members continue. A *takeover* then founds a new generation. An actor's *origin* identifies the call that started it. It
 is part of the claim in the actor's row, and a logged stop names it to say which start it cancels.
 
-`revival` starts actors again, from the `snapshot` that the node took at its fence, and `tree_changes` restores their
-children. `stop_log` and `stop_exchange` keep them from bringing back what was stopped on purpose meanwhile.
-`provisional` lets a later spawn replace what they have brought back. `loss_reports` logs what stays away.
+Start with `revival`.
 """

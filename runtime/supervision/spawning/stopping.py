@@ -34,7 +34,6 @@ class ActorStopper:
     """Carries out the stops that are asked for on one node."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
-        """Create the stopper, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

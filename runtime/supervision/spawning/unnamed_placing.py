@@ -5,6 +5,13 @@ A row lets an actor be looked up by name, and restart on another node. An unname
 
 An actor with a row is placed by the row's leader, which hashes its key. So it gets a key that belongs to the dealt
 host. If that host has gone by then, the leader simply chooses another.
+
+A row costs three round trips to create and two to end, which is most of the cost of a short-lived child. Without one,
+the actor's node ends it when the spawner's incarnation leaves the view. Supervisors and actors that wait for a device
+or for a labelled node always have a row.
+
+Rejected: starting temporary actors on their spawner's node, which would silently put a user's eight workers on one
+machine. Also rejected: placing them by the hash of their random names, which rarely spreads a handful evenly.
 """
 
 import os

@@ -17,12 +17,6 @@ The registry finds a node for a child that has lost its own. It also restarts a 
 its living children. If the registry no longer knows a supervisor, its children keep running under the root, as
 *orphans*, until they are spawned again by name. Unnamed children end instead; see `spawning.lost_spawners`.
 
-| On the child's node | On the supervisor's node |
-| --- | --- |
-| `child_reports` sends events | `report_handling` gives them to the rules |
-| `child_side` carries out orders | `executor` turns the rules' directives into orders |
-| | `supervisor_side` and `declaring` start and stop the supervisor's children |
-| | `absent_children` notices those whose nodes are gone |
-
-`moved_children` and `redeclaring` have both ends of their requests.
+An event goes from `child_reports`, on the child's node, through `report_handling` to the rules. Their directives go
+through `executor` back to `child_side`.
 """

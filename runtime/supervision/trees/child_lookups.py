@@ -24,7 +24,6 @@ class ChildLookups:
     """The supervisors of one node that wait for children, and meanwhile answer lookups beside their blocked turn."""
 
     def __init__(self) -> None:
-        """Create the table, in which no supervisor waits."""
         self._awaited: dict[Cell, list[ActorRef | None]] = {}
         """What each supervisor waits for: single children, or None for all of them."""
 

@@ -29,7 +29,6 @@ class ChildReports:
     """Sends the reports of one node's spawned actors."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
-        """Create the sender, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

@@ -50,7 +50,6 @@ class DirectiveExecutor:
     """Executes the decisions of the supervisors on one node. In all methods, a `parent` of None is the node's root."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
-        """Create the executor, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

@@ -31,7 +31,6 @@ class RelativeLocator:
     """Reaches the children and supervisors of one node's actors."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
-        """Create the locator, which reaches other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

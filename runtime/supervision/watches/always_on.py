@@ -43,7 +43,6 @@ class AlwaysOnActors:
     """The actors that one node must keep running, or hand over. A durable one counts only until its row says so."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
-        """Create the table of duties, which it hands over through `node_calls`."""
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

@@ -28,7 +28,6 @@ class NoticeDelivery:
     """Tells the watchers on one node that their targets have ended."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision, table: WatchTable) -> None:
-        """Install the handler for the notices of other nodes."""
         self._host = host
         self._supervision = supervision
         self._table = table

@@ -86,7 +86,6 @@ class WatchTable:
     """Stores one node's watches by number and by watcher, and ends them."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
-        """Create an empty table, which withdraws ended watches from other nodes through `node_calls`."""
         self._host = host
         self._node_calls = node_calls
         self._supervision = supervision

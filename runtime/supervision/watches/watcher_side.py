@@ -41,7 +41,6 @@ class WatcherSide:
     """The watches that one node holds, and the parts that work on them."""
 
     def __init__(self, host: Host, node_calls: NodeCalls, supervision: Supervision) -> None:
-        """Create the parts, which install their request handlers."""
         self._host = host
         self._supervision = supervision
         self._registry = supervision.registry
