@@ -6,7 +6,7 @@ stops that it has missed, once the node has rejoined.
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -19,8 +19,7 @@ from ...activation.context.activation_context import open_transaction
 from ...activation.lifecycle.life import FENCED, STOPPED_REASONS, EndReason
 from ...flow.slices import CHECK, TASK, SlicedWork, consume, run_to_end
 from ...transport import rpc
-from ..spawn_state import require_spawn_state
-from ..watched_actors import WatchedActors
+from ..spawn_state import WatchedActors, require_spawn_state
 from .notices import NoticeDelivery
 from .registration import STALE_DELAY, STALE_DELAY_MAX, WatchRegistration
 from .watch_table import Watch, WatchTable
@@ -33,6 +32,9 @@ if TYPE_CHECKING:
     from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
     from ..supervision import Supervision
+
+REVIEW_DELAY = 0.1
+"""Seconds for which moves by pins are collected, because a review checks all watches of the node."""
 
 type _WatchChange = Callable[[Cell, ActorRef], Awaitable[None]]
 
@@ -49,13 +51,14 @@ class WatcherSide:
         self.notices = NoticeDelivery(host, node_calls, supervision, self.table)
         self.registration = WatchRegistration(host, node_calls, supervision, self.table, self.notices)
         self.moves = WatcherMoves(host, node_calls, supervision, self)
-        self.unpinned: set[ActorId] = set()
+        self._unpinned: set[ActorId] = set()
         """The keyed actors that have moved, since the last review, from a node on which they were finishing long work.
 
         They are not lost if that node is gone.
         """
         self._review: SlicedWork = self._review_watches([], set(), set())
         """The job that checks the watches against the current view."""
+        self._is_review_scheduled = False
 
     # ---- the calls of users ----------------------------------------------------------------------
 
@@ -244,8 +247,8 @@ class WatcherSide:
         self._finish_review()
         self._supervision.ended_watches.expect_copies()
         members = {member.identity for member in view.members}
-        unpinned = self.unpinned
-        self.unpinned = set()
+        unpinned = self._unpinned
+        self._unpinned = set()
         self._review = self._review_watches(list(self.table.by_number.values()), members, unpinned)
         self._host.run_in_slices(self._review)
 
@@ -294,3 +297,27 @@ class WatcherSide:
                 return True
         self.registration.register_in_background(watch)
         return True
+
+    # ---- keyed actors whose owners change by a pin, and not by a new view ------------------------
+
+    def on_pins_moved(self, moved: Iterable[ActorId]) -> None:
+        """Review the watches soon, if one may concern an actor whose owner has changed."""
+        if not self._is_review_scheduled and any(map(self._may_be_in_watch, moved)):
+            self._is_review_scheduled = True
+            self._host.loop.call_later(REVIEW_DELAY, self._review_after_pins)
+
+    def on_pins_released(self, released: Iterable[ActorId]) -> None:
+        """Note for the next review that another member has released these keys."""
+        self._unpinned.update(filter(self._may_be_in_watch, released))
+
+    def _may_be_in_watch(self, actor: ActorId) -> bool:
+        """Return False if no watch can concern an actor. Its pin then needs no review."""
+        type_name, _ = actor
+        return type_name in self.table.class_names
+
+    def _review_after_pins(self) -> None:
+        """Have all watches check where their actors are, as they do in a new view."""
+        self._is_review_scheduled = False
+        view = self._host.view
+        if self._host.ended is None and self._host.pins.identity is not None and view is not None:
+            self.view_changed(view)
