@@ -4,7 +4,7 @@ A *sent* message is one of `Context.send`. It stays in its sender's outbox until
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -49,6 +49,7 @@ class WorkflowReplyTarget:
     end = reply
 
 
+@dataclass(slots=True, eq=False, repr=False)
 class DeliveryAttempt:
     """One attempt to run a sent message on this node, and the reply target of its turn.
 
@@ -68,47 +69,21 @@ class DeliveryAttempt:
         failure: None unless it has ended without taking effect.
     """
 
-    __slots__ = (
-        "_judge",
-        "_on_end",
-        "_waiters",
-        "failure",
-        "follows",
-        "has_receipt",
-        "is_giving_up",
-        "is_over",
-        "is_staged",
-        "message_id",
-        "number",
-        "peer",
-        "run_id",
-        "sender",
-    )
-
-    def __init__(
-        self,
-        node_id: str,
-        message_id: str,
-        sender: str,
-        number: int,
-        judge: Callable[[BaseException], DeliveryFailure],
-        on_end: Callable[[DeliveryAttempt], None] | None = None,
-    ) -> None:
-        """Describe the attempt. `judge` classifies its error at the moment when it fails; `on_end` follows its end."""
-        self.peer = node_id
-        self.message_id = message_id
-        self.sender = sender
-        self.number = number
-        self.is_giving_up = False
-        self.has_receipt = False
-        self.is_staged = False
-        self.is_over = False
-        self.run_id: str | None = None
-        self.follows: DeliveryAttempt | None = None
-        self.failure: DeliveryFailure | None = None
-        self._judge = judge
-        self._on_end = on_end
-        self._waiters: list[asyncio.Future[None]] = []
+    peer: str
+    message_id: str
+    sender: str
+    number: int
+    _judge: Callable[[BaseException], DeliveryFailure]
+    """Classifies the attempt's error at the moment when it fails."""
+    _on_end: Callable[[DeliveryAttempt], None] | None = None
+    is_giving_up: bool = False
+    has_receipt: bool = False
+    is_staged: bool = False
+    is_over: bool = False
+    run_id: str | None = None
+    follows: DeliveryAttempt | None = None
+    failure: DeliveryFailure | None = None
+    _waiters: Sequence[asyncio.Future[None]] = ()
 
     def is_held_up(self) -> bool:
         """Return whether this message must not run, because the sender's previous one has not taken effect.
@@ -126,9 +101,9 @@ class DeliveryAttempt:
     def ended(self) -> asyncio.Future[None]:
         """Return a new future that resolves when the attempt ends. Cancelling it does not affect the attempt."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        if self._waiters:  # drop those that were cancelled
-            self._waiters = [other for other in self._waiters if not other.done()]
-        self._waiters.append(waiter)
+        waiters = [other for other in self._waiters if not other.done()]  # without those that were cancelled
+        waiters.append(waiter)
+        self._waiters = waiters
         if self.is_over:
             waiter.set_result(None)
         return waiter
