@@ -170,6 +170,16 @@ class CellState(Mailbox):
         """The running side turns."""
         return self.side.values() if self.side else ()
 
+    @property
+    def is_in_on_start(self) -> bool:
+        """Whether the exclusive turn is that of ``__init__`` and `on_start`."""
+        return self.current is not None and self.current.message is self.actor_class.hooks["on_start"]
+
+    def running_messages(self) -> list[Envelope]:
+        """Return the messages of the side turns, and then that of the exclusive turn."""
+        running = [side_turn.envelope for side_turn in self.side_turns]
+        return running if self.current is None else [*running, self.current]
+
     def has_readers(self) -> bool:
         """Return whether side turns are running that exclusive turns must wait for."""
         return self.side is not None and self.side.blocking > 0

@@ -97,6 +97,10 @@ class HostServices:
         """The members of the installed view, by id."""
         return self.classes.members
 
+    def other_members(self) -> list[Member]:
+        """Return the members of the installed view, except this node."""
+        return [member for member in self.members.values() if member.id != self.node_id]
+
     def view_installed(self) -> None:
         """Wake the present callers of `wait_for_view`. Later ones wait for the next view."""
         changed = self._view_changed

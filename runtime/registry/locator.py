@@ -127,9 +127,8 @@ class Locator:
             if incoming.drop_if_cancelled(link, key, envelope):
                 continue
             if key in actor_class.cells or to is None or to == self._host.node_id:
-                incoming.place(
-                    link, actor_class, key, envelope, hops, once
-                )  # refuses the message if the actor has ended
+                # This refuses the message if the actor has ended.
+                incoming.place(link, actor_class, key, envelope, hops, once)
                 continue
             if link is not None:
                 link.grant(envelope.message, key, 1)
@@ -165,9 +164,8 @@ class Locator:
         if node is not None and node != host.node_id:
             while self._routes.peers.link(node).is_forwarding(actor_class, key):
                 await host.wait_for_view(RETRY_DELAY)
-            await self._node_calls.call(
-                node, rpc.HAS(name, key)
-            )  # any call would do: it follows them on the connection
+            # Any call would do: it follows them on the connection.
+            await self._node_calls.call(node, rpc.HAS(name, key))
 
     # ---- routes that leave a former node ---------------------------------------------------------
 

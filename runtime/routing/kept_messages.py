@@ -59,7 +59,7 @@ class KeptMessages:
         host = self._host
         if not host.classes.may_be_restarting(actor_class.name):
             return None
-        able = [member for member in host.members.values() if member.id != host.node_id and _can_keep(member)]
+        able = [member for member in host.other_members() if _can_keep(member)]
         if envelope.reply_to is not None:
             caller = host.members.get(envelope.reply_to.peer)
             if caller is None or caller.leaving:  # Nobody would be there for the reply.

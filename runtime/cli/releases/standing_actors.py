@@ -63,8 +63,7 @@ def _has_started(cell: Cell) -> bool:
     state = spawn_state_of(cell)
     if state is not None:
         return state.started_at > 0
-    is_in_on_start = cell.current is not None and cell.current.message is cell.actor_class.hooks["on_start"]
-    return cell.actor is not None and not is_in_on_start
+    return cell.actor is not None and not cell.is_in_on_start
 
 
 def expected_after_restart(own: ActorCensus, all_workers: Collection[ActorCensus]) -> Counter[str]:

@@ -67,8 +67,7 @@ def _class_and_name(entry: TakenName) -> tuple[str, str]:
 
 async def _is_unwanted(host: Host, supervision: Supervision, entry: TakenName) -> bool:
     """Return whether it is certain that no other running process has asked for an actor."""
-    others = (member for member in host.members.values() if member.id != host.node_id)
-    if any(is_claim_of(entry.claim, member.identity) for member in others):
+    if any(is_claim_of(entry.claim, member.identity) for member in host.other_members()):
         return False
     with contextlib.suppress(CallError):
         return not await supervision.wishes.is_wished_elsewhere((entry.class_name, (SPAWNED, entry.path)), None, None)

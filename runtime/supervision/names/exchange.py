@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import contextvars
 from collections import OrderedDict
+from itertools import batched
 from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import CallError
@@ -159,7 +160,7 @@ class NameExchange:
         me = self._host.members.get(self._host.node_id)
         if not changes or me is None or not is_full(me) or self._host.ended is not None:
             return
-        members = self._others()
+        members = self._host.other_members()
         for member in members:
             self._last_sends[member.id] = self._host.background(self._send(member, changes))
         if members:
@@ -169,14 +170,14 @@ class NameExchange:
         """Send changes to the nodes that join while they are on their way. Their copies may be from just before."""
         await asyncio.sleep(SEND_DELAY)
         known = {member.identity for member in members}
-        for member in self._others():
+        for member in self._host.other_members():
             if member.identity not in known:
                 self._host.background(self._send(member, changes))
 
     async def _send(self, member: Member, changes: list[tuple[TakenName, bool]], *, is_copy: bool = False) -> None:
         if not is_full(member):
             changes = [(entry, is_taken) for entry, is_taken in changes if entry.class_name in member.hosts]
-        batches = [changes[start : start + BATCH] for start in range(0, len(changes), BATCH)]
+        batches = batched(changes, BATCH, strict=False)
         requests = [rpc.NAMES([[*entry, is_taken] for entry, is_taken in batch], False) for batch in batches]
         if is_copy:
             requests.append(rpc.NAMES([], True))
@@ -198,11 +199,6 @@ class NameExchange:
             self._end_copying()
         if displacing:
             await asyncio.wait(displacing, timeout=NAMES_TIMEOUT)
-
-    def _others(self) -> list[Member]:
-        """Return the other members."""
-        here = self._host.node_id
-        return [member for member in self._host.members.values() if member.id != here]
 
     # ---- joining ---------------------------------------------------------------------------------
 

@@ -166,8 +166,7 @@ class Namesakes:
         async def deactivate() -> None:
             if await self.is_alive(entry) and cell.is_registered:
                 cell.retire("idle")  # its next message is refused
-                while cell.is_registered:
-                    await self._host.wait_until_retired(cell)
+                await self._host.wait_until_removed(cell)
 
         return self._host.background(deactivate())
 

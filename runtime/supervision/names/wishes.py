@@ -240,5 +240,4 @@ class SpawnWishes:
 
     def _other_spawners(self) -> list[Member]:
         """Return the other members that can spawn. A limited one cannot."""
-        here = self._host.node_id
-        return [member for member in self._host.members.values() if member.id != here and is_full(member)]
+        return [member for member in self._host.other_members() if is_full(member)]

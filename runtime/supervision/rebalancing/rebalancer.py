@@ -133,8 +133,8 @@ class Rebalancer:
 
     def _other_members(self) -> list[str]:
         """Return the other members, except those whose certificates have expired. They can run no spawned actor."""
-        others = (node for node in self._host.members if node != self._host.node_id)
-        return [node for node in others if not self._node_calls.peers.has_expired_certificate(node)]
+        peers = self._node_calls.peers
+        return [member.id for member in self._host.other_members() if not peers.has_expired_certificate(member.id)]
 
     async def _collect_inventories(self) -> dict[str, NodeInventory]:
         """Return the inventory of each member, or none at all if one is missing."""

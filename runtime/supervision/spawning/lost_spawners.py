@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...registry.rows import RegistryRow, RowId
     from ...routing.node_calls import NodeCalls
-    from ..actor_ids import ActorId
     from ..supervision import Supervision
 
 GONE_MAX = 1000
@@ -128,12 +127,9 @@ class LostSpawners:
 
     async def _stop_tree(self, row: RegistryRow, children: dict[RowId | None, list[RegistryRow]]) -> None:
         """Stop an actor, and then its children, which it cannot have stopped itself if it had no node."""
-        await self._stop(self._ref_to(row.actor))
+        await self._stop(self._supervision.spawner.make_untyped_ref(*row.actor))
         for child in children.get(row.id, ()):
             await self._stop_tree(child, children)
-
-    def _ref_to(self, actor: ActorId) -> ActorRef:
-        return self._supervision.spawner.make_untyped_ref(*actor)
 
     async def _stop(self, ref: ActorRef) -> None:
         await self._node_calls.repeat(partial(self._supervision.stopper.stop, ref), RETRY_DELAY)

@@ -168,7 +168,7 @@ class ChildReports:
     def _make_orphan(self, cell: Cell, event: str) -> None:
         """Put an actor under the root, and give that the event which its own supervisor has not taken."""
         state = require_spawn_state(cell)
-        has_left = event == ChildEvent.GONE or cell.actor_class.cells.get(cell.key) is not cell
+        has_left = event == ChildEvent.GONE or not cell.is_registered
         if state.is_orphan or has_left:
             return
         if state.placement is not None:  # It has no name by which a parent could claim it again.

@@ -93,9 +93,8 @@ class MovedChildren:
         if parent is None:
             return False
         actor_class = self._host.classes.named(parent._type_name)
-        return not actor_class.is_here or orders_children(
-            actor_class
-        )  # a class that this node lacks may order its children
+        # A class that this node lacks may order its children.
+        return not actor_class.is_here or orders_children(actor_class)
 
     def wait_for_turn(self, cell: Cell) -> None:
         """Report a child that has got a cell here and is down, and check each second whether it has waited too long."""

@@ -283,8 +283,7 @@ class AlwaysOnActors:
 
 def _has_started(cell: Cell) -> bool:
     """Return whether an activation has finished its `on_start`, and is not about to end."""
-    is_starting = cell.current is not None and cell.current.message is cell.actor_class.hooks["on_start"]
-    return cell.actor is not None and cell.life.is_serving and not is_starting
+    return cell.actor is not None and cell.life.is_serving and not cell.is_in_on_start
 
 
 def _remember[K, V](table: dict[K, V], key: K, value: V, most: int) -> None:
