@@ -61,9 +61,8 @@ class TurnTime:
     def add(self, seconds: float) -> None:
         """Count a turn."""
         total = self._others + self._longest
-        is_in_batch = (
-            seconds * HALF_LIFE_TURNS * self.count < total
-        )  # halving now would part a batch from the time that it took
+        # Halving now would part a batch from the time that it took.
+        is_in_batch = seconds * HALF_LIFE_TURNS * self.count < total
         if self.count >= HALF_LIFE_TURNS and total >= HALF_LIFE_SECONDS and not is_in_batch:
             self.count = self.count / 2
             self._longest = self._longest / 2

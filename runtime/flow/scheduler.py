@@ -70,7 +70,10 @@ class Scheduler:
 
 
 class Throttle:
-    """Lets a limited number of tasks pass per loop iteration, in order of arrival."""
+    """Lets a limited number of tasks pass per loop iteration, in order of arrival.
+
+    It is for work such as a stop, whose cost falls into later iterations, where `Bursts` would not measure it.
+    """
 
     def __init__(self, limit: int) -> None:
         self._limit = limit

@@ -5,6 +5,10 @@ reach a budget. Estimates are used instead of a clock because they include the w
 callbacks, and because simulations stay deterministic.
 
 The generator must iterate over a snapshot, and check each item again when it gets to it.
+
+Work that runs users' code has no estimate, and goes through `bursts`. Rejected: letting a slice grow without a limit on
+an overloaded loop, as that of a report does. Concurrent pieces of work count as each other's other work, and would
+grow for ever.
 """
 
 import asyncio

@@ -3,9 +3,7 @@
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from ringcast.errors import (
-    RingcastError,
-)
+from ringcast.errors import RingcastError
 
 from ..transport import rpc
 from .rows import RegistryRow

@@ -7,17 +7,15 @@ That happens on every node, since it is the lender's own handlers that its outag
 
 import hashlib
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
+from ...actors.messages import Message
 from ...actors.patience import AUTOMATIC_KEY, FIRST_ATTEMPT
+from ...actors.ref import ActorRef
 from ...actors.run_operations import split_operation
+from ...actors.turn import Turn
 from ..activation.messages.idempotency import IdempotentCall
 from ..links.calls import is_application_class
-
-if TYPE_CHECKING:
-    from ...actors.messages import Message
-    from ...actors.ref import ActorRef
-    from ...actors.turn import Turn
 
 _KEY_BYTES: Final = 12
 

@@ -20,13 +20,12 @@ from ringcast._timing.clock import monotonic
 from ..flow.overload import CALM_SECONDS
 from ..flow.refusals import early
 from ..flow.remote_load import TELLS, RemoteLoad
-from ..links.calls import OutboundMessage
+from ..links.calls import OutboundMessage, OutstandingCall
 from ..transport import frames as wire
 from ..transport.turn_effects import outline
 from .timeout_errors import actor_overloaded, no_room_in_time
 
 if TYPE_CHECKING:
-    from ..links.calls import OutstandingCall
     from ..links.route import Route
     from .route_sender import RouteSender
 

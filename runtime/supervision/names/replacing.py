@@ -14,7 +14,7 @@ from ringcast.errors import CallError
 from ....actors.ref import ActorRef
 from ....actors.supervision import Restart
 from ...registry.specs import have_same_placement
-from ...routing.node_calls import FIRST_RETRY, LAST_RETRY, TryAgain
+from ...routing.node_calls import FIRST_RETRY, LAST_RETRY, NodeCalls, TryAgain
 from ...transport import rpc
 from ..spawn_state import require_spawn_state, spawn_state_of
 from ..spawning.arguments import changed_argument
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from ...activation.cell import Cell
     from ...activation.host import Host
     from ...registry.rows import RegistryRow
-    from ...routing.node_calls import NodeCalls
     from ..supervision import Supervision
 
 

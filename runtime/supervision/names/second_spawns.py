@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast.errors import NOT_SENT, WrongArguments
 
-from ....actors.ref import display
+from ....actors.ref import ActorRef, display
 from ...registry.claim_ids import is_claim_of
 from ..spawn_state import spawn_state_of
 from ..spawning.arguments import changed_argument, differing_argument
 
 if TYPE_CHECKING:
     from ....actors.props import Props
-    from ....actors.ref import ActorRef
     from ...activation.host import Host
     from ..declaration import ChildDeclaration
     from ..supervision import Supervision

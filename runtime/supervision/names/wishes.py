@@ -20,7 +20,7 @@ from ringcast.errors import CallError
 
 from ....actors.ref import SPAWNED
 from ....actors.supervision import TEMPORARY, Restart
-from ...routing.node_calls import TryAgain
+from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..spawning.arguments import is_same_spec
 from .exchange import is_full
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from ...activation.host import Host
     from ...registry.rows import RegistryRow
     from ...registry.taken_names import TakenName
-    from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
     from ..supervision import Supervision
 

@@ -18,13 +18,12 @@ from ....discovery.window import THIS_RELEASE, release_of
 from ...flow.slices import CHECK, TASK, UPDATE, SlicedWork
 from ...registry.claim_ids import parent_activation_of, spawner_of
 from ...registry.leading.lifecycle import outlives_its_host
-from ...registry.rows import may_lack_row
+from ...registry.rows import RegistryRow, RowId, may_lack_row
 from ..spawn_state import SpawnState
 
 if TYPE_CHECKING:
     from ....discovery.member import Identity, View
     from ...activation.host import Host
-    from ...registry.rows import RegistryRow, RowId
     from ...routing.node_calls import NodeCalls
     from ..supervision import Supervision
 

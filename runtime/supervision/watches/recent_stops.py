@@ -14,14 +14,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ringcast._timing.delays import delays
 from ringcast.errors import CallError, CallTimeout, Unreachable
 
-from ...routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, TryAgain
+from ...routing.node_calls import AT_ONCE, FIRST_RETRY, LAST_RETRY, NodeCalls, TryAgain
 from ...transport import rpc
 from ..rejoining.stop_log import STOPS_MAX
 
 if TYPE_CHECKING:
     from ....discovery.member import Identity
     from ...activation.host_services import HostServices
-    from ...routing.node_calls import NodeCalls
     from ..actor_ids import ActorId
 
 BATCH = 200
