@@ -32,18 +32,16 @@ class ForeignFileError(OSError):
 
 
 class MemoryNotes:
-    """Notes that only the users of this object share. Windows and simulations have these."""
+    """`LockedNotes` that only the users of this object share. Windows and simulations have these."""
 
     def __init__(self) -> None:
         self._notes: dict[str, bytes] = {}
 
     @contextlib.contextmanager
     def locked(self) -> Generator[dict[str, bytes]]:
-        """See `LockedNotes.locked`."""
         yield dict(self._notes)
 
     def write(self, name: str, content: bytes) -> None:
-        """See `LockedNotes.write`."""
         self._notes[name] = content
 
     def descriptor(self, name: str) -> int | None:

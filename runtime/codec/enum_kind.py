@@ -31,27 +31,22 @@ class EnumKind(RecordKind):
 
     @staticmethod
     def describes(candidate: type[Any]) -> bool:
-        """See `RecordKind`."""
         return issubclass(candidate, enum.Enum)
 
     @property
     def names(self) -> Collection[str]:
-        """See `RecordKind`."""
         return ()
 
     def content_getter(self) -> Callable[[Any], Any]:
-        """See `RecordKind`."""
         by_value = issubclass(self.cls, enum.Flag)  # flag combinations have no names
         return operator.attrgetter("value") if by_value else _member_content
 
     def extras_getter(self) -> Extras | None:
-        """See `RecordKind`."""
         if self.cls._missing_.__module__ == "enum":  # another may have added the member at the sender only
             return None
         return lambda member: {"value": member._value_} if isinstance(member._value_, str | int) else {}
 
     def stored_extras_getter(self) -> Extras | None:
-        """See `RecordKind`."""
         if not issubclass(self.cls, enum.Flag):
             return self.extras_getter()
         bits = _bits_of(self.cls)
@@ -63,15 +58,12 @@ class EnumKind(RecordKind):
         return extras
 
     def unknown_in(self, content: Any) -> Fields:
-        """See `RecordKind`."""
         return {}
 
     def missing_in(self, content: Any) -> list[str]:
-        """See `RecordKind`."""
         return []
 
     def corrected(self, content: Any, extras: Mapping[str, Any]) -> Any:
-        """See `RecordKind`."""
         if "value" in extras and isinstance(content, str) and content not in self.cls.__members__:
             return [extras["value"]]
         if "bits" in extras and issubclass(self.cls, enum.Flag):
@@ -79,7 +71,6 @@ class EnumKind(RecordKind):
         return content
 
     def restore(self, content: Any) -> object:
-        """See `RecordKind`."""
         cls: Any = self.cls
         if isinstance(content, str):
             try:
@@ -100,11 +91,9 @@ class EnumKind(RecordKind):
         return cls(value)
 
     def builder(self, general: Build) -> Build:
-        """See `RecordKind`."""
         return self.restore
 
     def construct(self, content: Any) -> object:
-        """See `RecordKind`."""
         return self.restore(content)
 
 

@@ -43,6 +43,5 @@ class ContextRequests(ActivationContext):
         timer.start()
 
     def cancel_timer(self, number: int, withdraw: bool) -> None:
-        """See `Timer.cancel`."""
         if number in self._timers:
             self._timers[number].cancel(withdraw=withdraw)

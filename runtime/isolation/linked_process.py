@@ -38,7 +38,7 @@ REPLY_ITERATIONS = 8
 
 
 class LinkedProcess(ABC):
-    """The `ProcessLink` of a process that runs one call at a time. A subclass makes the calls."""
+    """The `ProcessLink` and `ProcessPort` of a process that runs one call at a time. A subclass makes the calls."""
 
     def __init__(self, name: str, process: DedicatedProcess, cell: Cell, links: ProcessLinks, owner: str) -> None:
         """Link a new process to an activation. Errors call it the process of `owner`."""
@@ -144,11 +144,9 @@ class LinkedProcess(ABC):
         return self.process.gone
 
     def last_call(self) -> asyncio.Future[None] | None:
-        """See `ProcessPort`."""
         return None if self._grace is None else self._grace.last_call
 
     def begin_cleanup(self) -> None:
-        """See `ProcessPort`."""
         if self._grace is not None:
             self._grace.begin_cleanup()
 

@@ -35,7 +35,6 @@ class StandIn:
             await self._process.stop(reason)
 
     def forwarder(self, envelope: Envelope) -> Callable[..., Any]:
-        """See `StandInPort.forwarder`."""
         return partial(_forward, envelope)
 
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class JobRequests:
-    """An operator's access to the jobs of one function."""
+    """An operator's access to the jobs of one function, as `OperatorRequests` is to the runs of workflows."""
 
     def __init__(self, service: JobService, function: str) -> None:
         """`function` is the stored name."""
@@ -45,7 +45,6 @@ class JobRequests:
     # ---- listing ----
 
     async def listed(self, request: Mapping[str, Any]) -> Answer:
-        """See `OperatorRequests.listed`."""
         _, after = status_and_place(request)
         if "select" in request:
             jobs, next_place = await self.listing.select(
@@ -125,7 +124,6 @@ class JobRequests:
         return job
 
     async def shown(self, request: Mapping[str, Any]) -> Answer:
-        """See `OperatorRequests.shown`."""
         job = await self._require(request)
         record = job.record
         steps = job.steps()
@@ -197,7 +195,6 @@ class JobRequests:
         return list(map(bool, await self._ask(rpc.CHANGE_JOBS, ids, change, seen)))
 
     async def act(self, request: Mapping[str, Any], *, is_retry: bool) -> Answer:
-        """See `OperatorRequests.act`."""
         job = await self._require(request)
         if is_retry:
             why_not = _why_not_retried(job, request.get("from"))

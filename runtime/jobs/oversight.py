@@ -58,7 +58,6 @@ class JobOversight:
         return JobListing(self._host, self._store, function)
 
     async def erase(self, actor_class: HostedClass, key: object) -> tuple[bool, str]:
-        """See `JobRequests.erase`."""
         return await self.requests(self._service.function(actor_class).stored_name).erase(key)
 
     async def holder_of(self, actor_class: HostedClass, key: object) -> str | None:

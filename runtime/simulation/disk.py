@@ -22,7 +22,7 @@ class _File:
 
 
 class VirtualDisk:
-    """The disk of one machine.
+    """The `Disk` of one machine.
 
     Attributes:
         syncs: The number of file and folder syncs.
@@ -40,11 +40,9 @@ class VirtualDisk:
         self.on_sync: Callable[[], None] = _at_once
 
     def read(self, path: str) -> bytes:
-        """See `Disk`."""
         return self._file(path).content
 
     def write(self, path: str, data: bytes) -> None:
-        """See `Disk`."""
         file = self._files.get(path)
         if file is None:
             file = self._files[path] = _File()
@@ -52,34 +50,29 @@ class VirtualDisk:
         file.content = bytes(data)
 
     def sync(self, path: str) -> None:
-        """See `Disk`."""
         file = self._file(path)
         self.syncs += 1
         self.on_sync()
         file.synced = file.content
 
     def rename(self, path: str, name: str) -> None:
-        """See `Disk`."""
         file = self._file(path)
         del self._files[path]
         self._files[name] = file
         self._changed()
 
     def remove(self, path: str) -> None:
-        """See `Disk`."""
         self._file(path)
         del self._files[path]
         self._changed()
 
     def sync_folder(self) -> None:
-        """See `Disk`."""
         self.syncs += 1
         self.on_sync()
         self._synced = dict(self._files)
         self._changes.clear()
 
     def names(self) -> list[str]:
-        """See `Disk`."""
         return sorted(self._files)
 
     def lock(self, path: str = "") -> None:
@@ -89,7 +82,6 @@ class VirtualDisk:
         self._locked.add(path)
 
     def unlock(self, path: str = "") -> None:
-        """See `Disk`."""
         self._locked.discard(path)
 
     def unlock_all(self) -> None:
@@ -147,42 +139,33 @@ class VirtualFolder:
         return self._path
 
     def read(self, path: str) -> bytes:
-        """See `Disk`."""
         return self._disk.read(self._at(path))
 
     def write(self, path: str, data: bytes) -> None:
-        """See `Disk`."""
         self._disk.write(self._at(path), data)
 
     def sync(self, path: str) -> None:
-        """See `Disk`."""
         self._disk.sync(self._at(path))
 
     def rename(self, path: str, name: str) -> None:
-        """See `Disk`."""
         self._disk.rename(self._at(path), self._at(name))
 
     def remove(self, path: str) -> None:
-        """See `Disk`."""
         self._disk.remove(self._at(path))
 
     def sync_folder(self) -> None:
-        """See `Disk`."""
         self._disk.sync_folder()
 
     def names(self) -> list[str]:
-        """See `Disk`."""
         within = self._at("")
         names = (name.removeprefix(within) for name in self._disk.names() if name.startswith(within))
         return [name for name in names if "/" not in name]
 
     def lock(self) -> None:
-        """See `Disk`."""
         self._disk.lock(self._path)
         self._has_lock = True
 
     def unlock(self) -> None:
-        """See `Disk`."""
         if self._has_lock:
             self._has_lock = False
             self._disk.unlock(self._path)

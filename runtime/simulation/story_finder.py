@@ -19,13 +19,10 @@ class StoryFinder:
         self._party = party
 
     def find(self, *args: Any) -> AsyncIterator[Any]:
-        """See `Finder`."""
         return ForwardedStream(self._forwarder, lambda: self._party._open("finder").find(*args))
 
     async def count(self, *args: Any) -> Any:
-        """See `Finder`."""
         return await self._forwarder.do(lambda: self._party._open("finder").count(*args))
 
     async def read(self, ref: Any) -> Any:
-        """See `Finder`."""
         return await self._forwarder.do(lambda: self._party.read(ref))

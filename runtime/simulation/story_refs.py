@@ -36,7 +36,6 @@ class ForwardingCaller:
     # ---- Caller --------------------------------------------------------------------------------------
 
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> RemoteFuture:
-        """See `Caller`."""
         method = getattr(self.own(ref), message.name)
 
         async def ask() -> Any:
@@ -50,12 +49,10 @@ class ForwardingCaller:
     def stream(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> AsyncIterator[Any]:
-        """See `Caller`."""
         method = getattr(self.own(ref), message.name)
         return ForwardedStream(self, lambda: method(*args, **kwargs))
 
     def tell(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[None]:
-        """See `Caller`."""
         method = getattr(self.own(ref), message.name)
 
         async def told() -> None:
@@ -64,7 +61,6 @@ class ForwardingCaller:
         return self.do(told)
 
     async def watch(self, ref: ActorRef, notice: Callable[[str], None]) -> Callable[[], None]:
-        """See `Caller`."""
         here = asyncio.get_running_loop()
         own = self.own(ref)
 
@@ -75,7 +71,6 @@ class ForwardingCaller:
         return lambda: _later(self._process.app, end)
 
     def working_actors(self, ref: ActorRef) -> int:
-        """See `ref.working_actors`."""
         return working_actors(self.own(ref))
 
     # ---- forwarding ----------------------------------------------------------------------------------

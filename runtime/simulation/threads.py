@@ -98,7 +98,6 @@ class ContestedShare(Share):
     __slots__ = ()
 
     def __init__(self, world: World) -> None:
-        """See `Share`."""
         super().__init__()
         self.running = _Contested(world)
 

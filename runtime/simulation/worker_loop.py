@@ -30,7 +30,6 @@ class WorkerLoop(VirtualLoop):
             self.pause()
 
     def enqueue(self, handle: Handle) -> None:
-        """See `VirtualLoop.enqueue`."""
         super().enqueue(Handle(self._run, (handle,), self, Context()))
 
     def _run(self, handle: Handle) -> None:
@@ -50,7 +49,6 @@ class WorkerLoop(VirtualLoop):
             self.resume()
 
     def rest(self) -> None:
-        """See `VirtualLoop.rest`."""
         self._is_resting = not self.is_paused
         super().rest()
 

@@ -34,7 +34,7 @@ def innermost_executor() -> TaskExecutor | None:
 
 
 class TaskFuture[R](concurrent.futures.Future[R]):
-    """The future of one task. Its callbacks run on the node's event loop, and must not block."""
+    """The future and `OutcomeReceiver` of one task. Its callbacks run on the node's event loop, and must not block."""
 
     def __init__(self, executor: TaskExecutor) -> None:
         super().__init__()
@@ -66,13 +66,11 @@ class TaskFuture[R](concurrent.futures.Future[R]):
             self._executor._post(self._withdraw)
 
     def begin(self) -> bool:
-        """See `OutcomeReceiver`."""
         if self._may_run is None:
             self._may_run = self.set_running_or_notify_cancel()
         return self._may_run and not self.is_cancelled
 
     def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
-        """See `OutcomeReceiver`."""
         (outcome,) = outcomes
         if self.begin():
             dispatcher = self._executor._dispatcher

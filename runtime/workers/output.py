@@ -178,11 +178,9 @@ class FallbackHandler(ForwardingHandler):
         send_records_to(self)
 
     def keep(self, level: int, text: str) -> None:
-        """See `RecordSender.keep`."""
         self._send_note(level, text)
 
     def keep_later(self) -> Keep:
-        """See `RecordSender.keep_later`."""
         ticket = f"{os.getpid()}.{next(self._tickets)}"  # A fork writes to the same pipe.
         self._send_note(QUEUED, "", ticket)
         return functools.partial(self._send_note, ticket=ticket)

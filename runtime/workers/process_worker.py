@@ -242,7 +242,6 @@ class ProcessWorker:
         self._child.suspend(is_suspended)
 
     async def running_line(self) -> str | None:
-        """See `Worker.running_line`."""
         return await self._stack.running_line(self.pid) if self.pid else None
 
     def admit_sampler(self, pid: int) -> None:
@@ -258,16 +257,13 @@ class ProcessWorker:
 
     @property
     def is_signalled(self) -> bool:
-        """See `DedicatedWorker.is_signalled`."""
         return self._child.is_signalled
 
     @property
     def has_met_memory_limit(self) -> bool:
-        """See `DedicatedWorker.has_met_memory_limit`."""
         return self._child.has_met_memory_limit
 
     async def has_server_got_sigterm(self) -> bool:
-        """See `DedicatedWorker.has_server_got_sigterm`."""
         return await self._child.has_server_got_sigterm()
 
     def has_subprocesses(self) -> bool:
@@ -286,7 +282,6 @@ class ProcessWorker:
         return message
 
     def listen(self, on_message: Callable[[Any], None]) -> None:
-        """See `DedicatedWorker.listen`."""
         assert self._writer is not None
 
         def deliver(message: object) -> None:
@@ -307,7 +302,6 @@ class ProcessWorker:
         Context().run(transport.resume_reading)
 
     def wait_briefly(self) -> None:
-        """See `DedicatedWorker.wait_briefly`."""
         assert self._writer is not None
         if self._writer.is_closing() or not self._wait_for_data(1):
             return

@@ -40,7 +40,7 @@ class PendingOperation(asyncio.Future[Any]):
 
 
 class ProcessCaller:
-    """Makes the refs of one process, sends their calls, and fetches the values of `Kept` handles.
+    """The `Caller` of one process's refs, and the `ValueFetcher` of its `Kept` handles.
 
     Attributes:
         packer: Loads refs that are bound to this caller.
@@ -72,22 +72,18 @@ class ProcessCaller:
     # ---- the protocol `Caller` -------------------------------------------------------------------
 
     def ask(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> PendingOperation:
-        """See `Caller.ask`."""
         return self._begin((node_line.CALL, NO_STREAM, parts_of(ref), message.name, args, kwargs))
 
     def abandon(self, number: int) -> None:
-        """See `Caller.abandon`."""
         if self._pending.pop(number, None) is not None:
             self._send((OPERATION, (call_frames.FORGET, number, None)))
 
     def tell(self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Awaitable[None]:
-        """See `Caller.tell`."""
         return self.run((node_line.TELL, NO_STREAM, parts_of(ref), message.name, args, kwargs))
 
     def stream(
         self, ref: ActorRef, message: Message, args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> IsolatedStream[Any]:
-        """See `Caller.stream`."""
         number = next(self._numbers)
         name = message.name
         items: deque[Any] = deque()
@@ -118,7 +114,6 @@ class ProcessCaller:
 
     @property
     def is_current(self) -> bool:
-        """See `ValueFetcher.is_current`."""
         return running_loop() is self._loop
 
     def closeness(self, node: str) -> int:

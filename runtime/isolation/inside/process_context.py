@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 
 class ProcessContext:
-    """The `ActivationProvider` of an isolated actor, and the `Activation` that it provides."""
+    """The `ActivationProvider` of an isolated actor, and the `Activation` behind its `Context`."""
 
     def __init__(
         self,
@@ -53,24 +53,20 @@ class ProcessContext:
         self._classes: HostedClasses | None = None
 
     def create_context(self) -> Activation:
-        """See `ActivationProvider`."""
         return cast("Activation", self)
 
     @property
     def caller(self) -> Identity | None:
-        """See `Context.caller`."""
         turn = forwarded_turn.get()
         return None if turn is None else turn.caller
 
     @property
     def log(self) -> Any:
-        """See `Context.log`."""
         from .forwarded_log import forwarding_logger  # late: structlog is slow to import
 
         return forwarding_logger(self._caller.packer, self._send)
 
     def ref(self, cls: type[Any], key: Any) -> Any:
-        """See `Context.ref`."""
         if self._classes is None:
             from ...activation.placement.hosted_classes import HostedClasses  # late: most actors never need it
 
@@ -79,7 +75,6 @@ class ProcessContext:
         return self._classes.ref(cls, key)
 
     async def enter(self, manager: Any) -> Any:
-        """See `Context.enter`."""
         return await self._held.enter(manager)
 
     def timer(
@@ -103,24 +98,19 @@ class ProcessContext:
     # ---- operations of `ContextRequests` ---------------------------------------------------------
 
     async def lookup(self, cls: type[Any], name: str | None, parent: object) -> Any:
-        """See `Context.lookup`."""
         return await self._caller.on_node("lookup", cls, name, parent)
 
     async def stop(self, ref: Any) -> None:
-        """See `Context.stop`."""
         await self._caller.on_node("stop", ref)
 
     async def checkpoint(self, value: object) -> None:
-        """See `Context.checkpoint`."""
         await self._caller.on_node("checkpoint", value)
 
     async def last_checkpoint(self, default: object) -> Any:
-        """See `Context.last_checkpoint`."""
         saved = await self._caller.on_node("saved_checkpoint", default)
         return saved[0] if saved else default
 
     async def clear_checkpoint(self) -> None:
-        """See `Context.clear_checkpoint`."""
         await self._caller.on_node("clear_checkpoint")
 
     # ---- refusals --------------------------------------------------------------------------------

@@ -6,7 +6,4 @@ names its process by its *machine* and its *run*: 1 for the machine's first proc
 A *view* is a numbered list of the cluster's members, which each node *installs* once it is agreed. The numbers count
 within a *lineage*, or generation, which begins whenever a cluster is founded. A member's *identity* is its node id and
 its *incarnation*, which changes each time that the node joins.
-
-* `checkers` has the base class, and checks that the nodes agree on their views.
-* `store` has the simulated store with its faults, and checks the order of its claims and writes.
 """

@@ -68,7 +68,6 @@ class SimulatedStore(MemoryStore):
         return RowRegister(self, cluster)
 
     async def claim(self, claim: Claim) -> Claimed | None:
-        """See `Store`."""
         await self._reach()
         claimed = await super().claim(claim)
         if claimed is not None:
@@ -76,7 +75,6 @@ class SimulatedStore(MemoryStore):
         return claimed
 
     async def write(self, write: Write) -> Written:
-        """See `Store`."""
         await self._reach()
         if self._rng.random() >= self.weather.unanswered:
             return await self._write(write)
@@ -101,7 +99,6 @@ class SimulatedStore(MemoryStore):
         return True
 
     async def read_when_unlocked(self, id: str) -> RowVersion | None:
-        """See `TransactionStore`."""
         await self._reach()
         return await super().read_when_unlocked(id)
 
@@ -124,49 +121,40 @@ class SimulatedStore(MemoryStore):
             told(written, None)
 
     async def reply(self, id: str, key: str, now: float) -> bytes | None:
-        """See `Store`."""
         await self._reach()
         return await super().reply(id, key, now)
 
     async def reply_keys(self, id: str, now: float, after: str | None) -> tuple[list[str], str | None]:
-        """See `Store`."""
         await self._reach()
         return await super().reply_keys(id, now, after)
 
     async def items(self, id: str, after: str | None, limit: int) -> list[tuple[str, bytes]]:
-        """See `ItemStore`."""
         await self._reach()
         return await super().items(id, after, limit)
 
     async def find_items(self, id: str, keys: Sequence[str]) -> dict[str, bytes]:
-        """See `ItemStore`."""
         await self._reach()
         return await super().find_items(id, keys)
 
     async def small_ranges(self, ranges: Sequence[ItemRange]) -> list[RangeItems]:
-        """See `RangeStore`."""
         await self._reach()
         return await super().small_ranges(ranges)
 
     async def read_rows(self, ids: Sequence[str], item: str) -> list[Row]:
-        """See `IndexStore`."""
         await self._reach()
         return await super().read_rows(ids, item)
 
     read_row_starts = MemoryStore.read_row_starts  # It calls `read_rows`, and so meets the same faults.
 
     async def heads(self, prefix: str, after: str | None) -> tuple[list[Head], str | None]:
-        """See `IndexStore`."""
         await self._reach()
         return await super().heads(prefix, after)
 
     async def entries(self, id: str, low: str, high: str, limit: int, *, reverse: bool) -> list[Entry]:
-        """See `IndexStore`."""
         await self._reach()
         return await super().entries(id, low, high, limit, reverse=reverse)
 
     async def count_entries(self, id: str, low: str, high: str) -> int:
-        """See `IndexStore`."""
         await self._reach()
         return await super().count_entries(id, low, high)
 
@@ -183,7 +171,6 @@ class SimulatedStore(MemoryStore):
     create_view = MemoryStore.create_view
 
     async def remove_rows(self, rows: Sequence[tuple[str, int]], *, with_replies: bool = False) -> list[str]:
-        """See `RemovingStore`."""
         await self._reach()
         removed = await super().remove_rows(rows, with_replies=with_replies)
         for row in removed:
@@ -191,7 +178,6 @@ class SimulatedStore(MemoryStore):
         return removed
 
     async def remove_items(self, items: Sequence[tuple[str, str, bytes]]) -> None:
-        """See `RemovingStore`."""
         await self._reach()
         await super().remove_items(items)
 

@@ -153,11 +153,9 @@ class MapRun:
     # ---- outcomes --------------------------------------------------------------------------------
 
     def begin(self) -> bool:
-        """See `OutcomeReceiver`."""
         return not self.is_cancelled
 
     def deliver(self, index: int, outcomes: list[Any], size: int) -> None:
-        """See `OutcomeReceiver`."""
         if self.is_cancelled:
             return
         if self.has_reader:

@@ -1,8 +1,1 @@
-"""What the task engines of two members exchange.
-
-* `programs` sends the application's modules ahead of its tasks.
-* `transfers` copies large values.
-* `plain` converts orders and results for nodes that accept no pickles.
-* `roster` knows the members and their resources.
-* `channels` delivers all messages, in order and exactly once.
-"""
+"""What the task engines of two members exchange. Start with `channels`, which delivers all messages."""

@@ -4,7 +4,5 @@ Their code harms only its owner. It can always be stopped, and is stopped before
 process to an activation, which does not end before its links have. When other nodes may take over this node's actors,
 all links are *revoked*, which ends their processes without waiting for the actors.
 
-* `links` keeps the node's links, and follows its lease.
-* `process` starts a process and exchanges messages with it. `requests` is the other end, which runs in the process.
-* `job_memory` is that end's part of the limit on a job's memory.
+Start with `process`, which is the node's end. `requests` is the other, which runs in the process.
 """

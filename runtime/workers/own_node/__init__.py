@@ -1,8 +1,6 @@
 """Carries the calls of `ringcast.own_node()` from blocking code to its node. `clients.own_node` is the client itself.
 
-* `node_line` describes a call as an operation, and `operations` carries that out on the node.
-* A process sends `call_frames` from its `worker_line` to the node's `calls`.
-* A thread of the node has a `thread_line`.
+Start with `node_line`, which describes a call as an operation, and `operations`, which carries that out on the node.
 
 The node makes each call with its own refs, in a copy of the context of the handler or job that waits. Rights,
 deadlines, traces and commits therefore need no rules of their own. A worker opens the socket for this at its first

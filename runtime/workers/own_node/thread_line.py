@@ -35,7 +35,6 @@ class ThreadLine:
         self._is_closed = False
 
     def run(self, operation: Operation) -> Any:
-        """See `NodeLine.run`."""
         host = self.host
         # The router also refuses in a forked child, where the loop seems to run, but would never answer.
         why_stopped = host.router.stopped
@@ -47,7 +46,6 @@ class ThreadLine:
             raise cancelled_by_node() from None
 
     def close_stream(self, stream: int) -> None:
-        """See `NodeLine.close_stream`."""
         with contextlib.suppress(RuntimeError):  # The loop is closed.
             self.host.loop.call_soon_threadsafe(self._operations.close_stream, stream)
 

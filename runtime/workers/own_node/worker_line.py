@@ -81,7 +81,6 @@ class WorkerLine:
         """Held by the thread that writes, for the rest of the process's life."""
 
     def run(self, operation: Operation) -> Any:
-        """See `NodeLine.run`."""
         if os.getpid() != self._pid:
             raise RuntimeError(
                 "own_node() was called in a process that a worker has forked, which has no node of its own: "
@@ -114,7 +113,6 @@ class WorkerLine:
                 self._leave_to_writer(number, frame_of((FORGET, number, None)), None)
 
     def close_stream(self, stream: int) -> None:
-        """See `NodeLine.close_stream`."""
         self._leave_to_writer(stream, frame_of((CLOSE_STREAM, stream, None)), None)
 
     def _no_answer(self, method: str, failure: BaseException) -> BaseException:
