@@ -57,8 +57,7 @@ from .runtime.simulation.checks.store import HEALTHY, Weather
 from .runtime.simulation.sent_work import WorkSurvey, survey_from_any_loop, survey_node, wait_until_finished
 from .runtime.simulation.simulation import LIMIT, PORT
 from .runtime.simulation.skipping import Skip
-from .runtime.simulation.story_finder import StoryFinder
-from .runtime.simulation.story_refs import ForwardedStream, ForwardingCaller
+from .runtime.simulation.story_refs import ForwardedStream, ForwardingCaller, StoryFinder
 from .security.variables import variable
 
 if TYPE_CHECKING:

@@ -1,6 +1,7 @@
 """The cores and the memory that this process may use, and how often it reaches its CPU limit."""
 
 import contextlib
+import functools
 import hashlib
 import itertools
 import math
@@ -9,9 +10,7 @@ import re
 import socket
 import sys
 from pathlib import Path
-from typing import NamedTuple
-
-from .gil_reads import read_holding_gil
+from typing import Any, NamedTuple
 
 if sys.platform == "win32":
     import ctypes
@@ -24,6 +23,8 @@ if sys.platform == "win32":
 
 
 __all__ = ["CpuQuota", "Hardware", "MemoryLimit", "cpu_quota", "hardware", "memory_limit"]
+
+_READ_BYTES = 4096
 
 
 class Hardware(NamedTuple):
@@ -136,3 +137,40 @@ def _groups(root: Path) -> list[Path]:
 
 def _words(*paths: Path) -> list[str]:
     return [word for path in paths if os.access(path, os.R_OK) for word in path.read_text().split()]
+
+
+@functools.cache
+def _c_library() -> Any:
+    """Return the C library, whose functions `PyDLL` calls with the GIL held. None if Python lacks ctypes."""
+    try:
+        import ctypes  # slow to import, and needed only under a CPU limit
+
+        return ctypes.PyDLL(None)
+    except ImportError, OSError, TypeError:  # Windows raises the last.
+        return None
+
+
+def read_holding_gil(path: Path) -> bytes:
+    """Return the beginning of a file that never makes its reader wait, or nothing if it cannot be read.
+
+    The watchdog reads one in each check. If it let the event loop run meanwhile, and that entered native code which
+    holds the GIL, the rest of the check would follow only after the stall. It would have missed the code that stalled,
+    and would take the stall for a suspension of the process. Among busy threads, it would also queue for the GIL after
+    each call.
+    """
+    library = _c_library()
+    if library is None:
+        try:
+            return path.read_bytes()
+        except OSError:
+            return b""
+
+    import ctypes
+
+    descriptor = library.open(os.fsencode(path), os.O_RDONLY | getattr(os, "O_CLOEXEC", 0))
+    if descriptor < 0:
+        return b""
+    buffer = ctypes.create_string_buffer(_READ_BYTES)
+    size = library.read(descriptor, buffer, ctypes.c_size_t(_READ_BYTES))
+    library.close(descriptor)
+    return buffer.raw[: max(size, 0)]

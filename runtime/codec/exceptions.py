@@ -8,10 +8,12 @@ Control-flow exceptions (`CancelledError`, `KeyboardInterrupt`, `SystemExit`, `S
 caller's task or process. As failures they always arrive as `RemoteError`.
 """
 
+import ast
 import asyncio
 import contextlib
 import reprlib
 import socket
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Protocol, cast
@@ -23,7 +25,6 @@ from ringcast.interpreter.traceback_text import format_error
 from ...discovery.host_name import with_host
 from .copier import IMMUTABLE
 from .decoder import Decoder
-from .django_errors import MESSAGE_ATTRIBUTES, restore_messages
 from .error_parts import (
     CAUSE,
     REMOTE_HEADING,
@@ -60,6 +61,12 @@ LEFT_OUT = "Left out of this exception: "
 
 _RUNTIME_PREFIX = "ringcast.runtime."
 """The prefix of the runtime's module names."""
+
+MESSAGE_ATTRIBUTES = ("error_list", "error_dict")
+"""A complete ``ValidationError`` of Django has one of these."""
+
+_TEXT_MAX = 65_536
+"""The longest text that is parsed. Parsing takes many times its size in memory."""
 
 
 class Serializer(Protocol):
@@ -264,3 +271,27 @@ def _attach_traceback(error: BaseException, remote: str) -> BaseException:
     attributes["remote_traceback"] = remote
     attributes["__notes__"] = [*own_notes(attributes), remote]  # `remote` includes any earlier remote traceback
     return error
+
+
+def restore_messages(error: BaseException, text: str) -> bool:
+    """Complete Django's ``ValidationError``, if it has arrived without its messages. Return whether it was changed.
+
+    Without them, even its ``__str__`` raises. Each message is an exception that contains itself, so the attribute that
+    lists them can be neither sent nor stored. But the text of the whole exception is a Python literal with all
+    messages, and a failure always carries its text.
+    """
+    cls: Any = getattr(sys.modules.get("django.core.exceptions"), "ValidationError", None)
+    attributes = vars(error)
+    if cls is None or cls not in type(error).__mro__ or any(name in attributes for name in MESSAGE_ATTRIBUTES):
+        return False
+    if "message" in attributes and "params" in attributes:  # It is a single message, and so keeps its code.
+        attributes["error_list"] = [error]
+        return True
+    if len(text) > _TEXT_MAX:
+        return False
+    try:
+        messages = ast.literal_eval(text)
+    except SyntaxError, ValueError, TypeError, RecursionError, MemoryError:  # It was cut off, or is a subclass's.
+        return False
+    cls.__init__(error, messages)  # Not the constructor of a subclass, which a peer must be unable to call.
+    return True

@@ -24,7 +24,8 @@ from typing import TYPE_CHECKING, Any
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError, CallTimeout, CodecError
 
-from ..activation.context.activation_context import caller_of
+from ..activation.context.activation_context import ActivationContext, caller_of
+from ..activation.context.timers import CellTimer
 from ..activation.lifecycle.ending import CANCEL_TIMEOUT
 from ..activation.tasks.runner import SLICE
 from ..activation.turns.carry import names_of
@@ -37,11 +38,11 @@ from ..workers.own_node.call_frames import CallReply
 from ..workers.packing.packer import travelled_classes
 from ..workers.payloads import Payload
 from . import actor_protocol as protocol
-from .context_requests import ContextRequests
 from .inside.actor_main import ActorMain
 from .linked_process import LinkedProcess
 
 if TYPE_CHECKING:
+    from ...actors.reminders import Cron
     from ..activation.cell import Cell
     from ..activation.messages.envelope import Envelope
 
@@ -57,6 +58,46 @@ YIELD_SECONDS = 1.0
 
 QUICK_TURNS = 4
 """After so many quick turns of a handler in a row, the node waits for its next one without leaving for its loop."""
+
+SPARE_TIMERS = 16
+"""The timers that are over are forgotten when there are so many more of them than of others."""
+
+
+class ContextRequests(ActivationContext):
+    """Does on the node what an isolated actor has asked of its `Context`.
+
+    The process calls the async methods as operations of `OwnActor`.
+    """
+
+    __slots__ = ("_timers", "_timers_max")
+
+    def __init__(self, cell: Cell) -> None:
+        super().__init__(cell)
+        self._timers: dict[int, CellTimer] = {}
+        """By the numbers that the process has given them."""
+        self._timers_max = SPARE_TIMERS
+
+    async def saved_checkpoint(self, default: object) -> tuple[Any, ...]:
+        """Return a tuple with the checkpoint, or an empty one if there is none. `default` is only a copy."""
+        value = await self.last_checkpoint(default)
+        return () if value is default else (value,)
+
+    async def fetch_file(self, handle: str) -> None:
+        """Bring a kept value to this node, from where the process maps it."""
+        await self._cell.host.task_service.fetch_file(handle)
+
+    def set_timer(self, number: int, name: str, first: float, every: float | Cron | None, args: tuple[Any]) -> None:
+        """Start a timer for the handler `name`, which the process has checked."""
+        if len(self._timers) >= self._timers_max:
+            self._timers = {known: timer for known, timer in self._timers.items() if not timer.is_over}
+            self._timers_max = 2 * len(self._timers) + SPARE_TIMERS
+        timer = CellTimer(self._cell, first, every, self._cell.actor_class.actor.messages[name], args)
+        self._timers[number] = timer
+        timer.start()
+
+    def cancel_timer(self, number: int, withdraw: bool) -> None:
+        if number in self._timers:
+            self._timers[number].cancel(withdraw=withdraw)
 
 
 class ActorProcess(LinkedProcess):

@@ -1,14 +1,19 @@
 """`JobAddressCell`: the activation at a job's id. It stores nothing, and passes requests to the ledger.
 
 So refs, handles, clients, the gateway, credentials, ``context.send`` and steps reach a job as they would reach the
-workflow ``run`` of an actor. The cell ends as soon as it has no request. `address_streams` has the streamed replies.
+workflow ``run`` of an actor. The cell ends as soon as it has no request.
+
+The items of its streamed replies are those of `durable.workflows.handles.streams`. Each request to the ledger returns
+within a heartbeat, so an empty item follows each one that has brought no news.
 """
 
 import asyncio
 import math
 import os
+from collections.abc import AsyncGenerator
 from contextvars import Context
 from dataclasses import astuple
+from itertools import batched
 from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
@@ -24,6 +29,7 @@ from ringcast.errors import (
 )
 
 from ...actors.job_target import DELAY_KEYWORD, KEYED_PREFIX, OWNER_KEYWORD, without_job_options
+from ...actors.run_handle import AT_ONCE, WITH_STATUS
 from ...actors.run_operations import split_operation
 from ...actors.signatures import why_not_bound
 from ..activation.cell import Cell
@@ -34,18 +40,20 @@ from ..activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTar
 from ..activation.messages.idempotency import IdempotentCall, callers_of, other_arguments
 from ..activation.messages.retried_arguments import is_retry
 from ..activation.turns.streams import serve_stream
+from ..codec.deferred_imports import with_imports_in_thread
 from ..durable.turn.step_receipts import StepAsk, parking
 from ..durable.turn.stored_errors import mark_final
 from ..durable.workflows.handles.cancelling import parse_request
 from ..durable.workflows.handles.lookup import MEMBER, key_prefix_of
+from ..durable.workflows.handles.streams import BATCH_EVENTS
+from ..durable.workflows.history.event_log import Follower, read_page
 from ..durable.workflows.history.keys import FOR_HTTP_USER, bare_key
 from ..durable.workflows.lifecycle.parent_parking import PARK_AFTER
 from ..durable.workflows.lifecycle.waiting_callers import is_connected, withdraw_early
-from .address_streams import follow_items, outcome_items, result_items
 from .definition import is_delay
 from .found_job import FoundJob, JobFinder
 from .function import id_of_message
-from .ledger.keys import is_job_id
+from .ledger.keys import events_key, is_job_id
 from .ledger.records import ENDED, NewJob
 from .lookup import address_of, derived_id, handle_ids
 from .sending import encode_call
@@ -58,7 +66,8 @@ if TYPE_CHECKING:
 LAST_ANSWERS = 0.25
 """Seconds for which streams go on when the last node leaves, to bring the results of the jobs that have just ended."""
 
-_STREAMS = {"result": result_items, "outcome": outcome_items, "follow": follow_items}
+
+PAGES_AT_ONCE = 32
 
 
 class JobAddressCell(Cell):
@@ -320,3 +329,82 @@ def _without_options(envelope: Envelope) -> Envelope:
     call = envelope.copy()
     call.kwargs = without_job_options(envelope.kwargs or {})
     return call
+
+
+def _arguments(request: Envelope) -> tuple[object, object, object]:
+    """Return the job's id, the position for ``follow``, and an option."""
+    id, after, option, *_ = (*request.args, None, None, None)
+    return id, after, option
+
+
+async def result_items(finder: JobFinder, request: Envelope) -> AsyncGenerator[list[Any]]:
+    """Yield heartbeats while a job goes on, and then ``[result]``, or raise its exception."""
+    id, _, option = _arguments(request)
+    job = await finder.require(id)
+    if option == AT_ONCE and job.status not in ENDED:
+        yield []
+    while job.status not in ENDED:
+        job = await _next_state(finder, job, hears=True)
+        if job.status not in ENDED:
+            yield []
+    yield [await finder.result_of(job)]
+
+
+async def outcome_items(finder: JobFinder, request: Envelope) -> AsyncGenerator[list[Any]]:
+    """Yield ``[status, value]``, or yield ``[status]`` and raise the job's exception."""
+    job = await finder.find(_arguments(request)[0])
+    if job is None or job.status not in ENDED:
+        yield [None if job is None else job.status, None]
+        return
+    result, error = await finder.outcome_of(job)
+    if error is None:
+        yield [job.status, result]
+    else:
+        yield [job.status]
+        raise error
+
+
+async def follow_items(finder: JobFinder, request: Envelope) -> AsyncGenerator[Any]:
+    """Yield lists of the events that a follower has not seen, until the job has ended."""
+    id, after, option = _arguments(request)
+    job = await finder.require(id)
+    try:
+        follower = Follower(job.record.unique_id or job.record.id, after)
+    except ValueError as error:
+        what = f"the job {finder.cell.name}: follow(after={after!r:.100}): {error}"
+        raise finder.cell.error(WrongArguments, request.message, what) from None
+
+    pages = 0
+    while True:
+        yield []
+        while pages < job.record.pages:
+            keys = [
+                events_key(job.record.id, page) for page in range(pages, min(pages + PAGES_AT_ONCE, job.record.pages))
+            ]
+            found = await finder.store.find_items(finder.items.row, keys)
+            if len(found) < len(keys):
+                raise finder.unknown()
+            pages += len(keys)
+            events = follower.read([event for key in keys for event in read_page(found[key])])
+            for batch in batched(events, BATCH_EVENTS, strict=False):
+                yield [[position, step, item is None, await _decoded(finder, item)] for position, step, item in batch]
+        if job.status in ENDED:
+            yield job.status if option == WITH_STATUS else None
+            return
+        job = await _next_state(finder, job, pages=pages)
+
+
+async def _decoded(finder: JobFinder, item: bytes | None) -> object:
+    if item is None:
+        return None
+    return await with_imports_in_thread(lambda: finder.codec.unpack_stored(item, value_at=0)[0])
+
+
+async def _next_state(finder: JobFinder, job: FoundJob, *, pages: int | None = None, hears: bool = False) -> FoundJob:
+    later = await finder.watch(job, pages=pages, hears=hears)
+    if later is None:
+        raise finder.unknown()
+    return later
+
+
+_STREAMS = {"result": result_items, "outcome": outcome_items, "follow": follow_items}

@@ -141,6 +141,24 @@ class ForwardedStream:
             await close()
 
 
+class StoryFinder:
+    """Stands in for the `Finder` of a node or client, and forwards `find`, `count` and `read` to its process."""
+
+    def __init__(self, forwarder: ForwardingCaller, party: Node | Client) -> None:
+        """Forward to `party`."""
+        self._forwarder = forwarder
+        self._party = party
+
+    def find(self, *args: Any) -> AsyncIterator[Any]:
+        return ForwardedStream(self._forwarder, lambda: self._party._open("finder").find(*args))
+
+    async def count(self, *args: Any) -> Any:
+        return await self._forwarder.do(lambda: self._party._open("finder").count(*args))
+
+    async def read(self, ref: Any) -> Any:
+        return await self._forwarder.do(lambda: self._party.read(ref))
+
+
 def _kind(value: object) -> object:
     return type(value)
 

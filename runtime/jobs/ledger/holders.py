@@ -10,8 +10,8 @@ node runs one suspect at a time, so that the jobs which had only shared those no
 
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, Unreachable
 
@@ -20,7 +20,6 @@ from .head import SECOND, JobHolder, add_count
 from .items import PAGE
 from .keys import NO_GROUP
 from .lifecycle import JobLifecycle
-from .node_rests import NodeRests
 from .records import BLOCKED, CANCELLED, DONE, FAILED, QUEUED, WAITING, JobRecord
 
 if TYPE_CHECKING:
@@ -44,6 +43,64 @@ PATIENCE = 30.0
 PAUSE_WITHOUT_CODE = 1.0
 
 FAILED_NODES_KEPT = 32
+
+RESTS = (1.0, 4.0, 15.0, 60.0)
+"""The seconds after a node's second, third, fourth and further failure in a row."""
+
+ROUNDING = 1e-5
+"""Seconds by which a job that was granted in the same write as a failure may seem to have begun before it."""
+
+
+class _Streak(NamedTuple):
+    """How many attempts have failed one after the other, and when the latest did."""
+
+    length: int
+    at: float
+
+    @property
+    def is_failing(self) -> bool:
+        return self.length > 1
+
+    @property
+    def rest_ends(self) -> float:
+        return self.at + RESTS[min(self.length - 2, len(RESTS) - 1)]
+
+
+_NO_STREAK = _Streak(0, -math.inf)
+
+
+class NodeRests:
+    """Keeps a node on which a function always fails from taking all its jobs. Times are Unix seconds.
+
+    Such a machine, as with a full disk, always has a free process. So while another host does better, it gets one job
+    at a time, and rests after each failure. Its first success ends that.
+    """
+
+    def __init__(self) -> None:
+        self._streaks: dict[str, _Streak] = {}
+
+    def count(self, node: str, began: float, now: float, *, has_failed: bool) -> None:
+        """Record how an attempt has ended. Those that fail side by side count once, as a burst of bad jobs does."""
+        streak = self._streaks.get(node, _NO_STREAK)
+        if not has_failed:
+            self.forget(node)
+        elif began >= streak.at - ROUNDING:
+            self._streaks[node] = _Streak(streak.length + 1, now)
+
+    def forget(self, node: str) -> None:
+        """Treat a node as healthy."""
+        self._streaks.pop(node, None)
+
+    def allowed(self, node: str, hosts: Sequence[str], now: float) -> float:
+        """Return how many jobs a node may hold now."""
+        streak = self._streaks.get(node, _NO_STREAK)
+        if not streak.is_failing or all(self._streaks.get(host, _NO_STREAK).is_failing for host in hosts):
+            return math.inf
+        return int(now >= streak.rest_ends)
+
+    def ends(self) -> Iterator[float]:
+        """Yield the end of each node's latest rest."""
+        return (streak.rest_ends for streak in self._streaks.values() if streak.is_failing)
 
 
 class JobHolders:

@@ -173,10 +173,6 @@ class DedicatedProcess:
             for handle in kept_in(payload):
                 await self._host.task_service.fetch_file(handle)
 
-    def pack_error(self, error: BaseException) -> Payload:
-        """Copy an exception. This always succeeds, and needs no file."""
-        return self.packer.dump_error(error)
-
     def _number_of(self, function: object) -> int:
         given = function.given if type(function) is OwnMethod else function
         if type(given) is not FunctionType:

@@ -19,7 +19,7 @@ import psutil
 import pytest
 
 from ringcast import CodecError, Executor, Labels, NodeConfig, Seeds
-from ringcast.runtime.tasks.running import run
+from ringcast.runtime.tasks.running import runner
 from ringcast.runtime.workers.storage import folders
 from ringcast.system.shared_files import MEMORY_FOLDER
 from tests.unit.runtime.places import new_cluster
@@ -145,7 +145,7 @@ def test_a_changed_folder_ends_with_its_task(pool: Executor, tmp_path: Path) -> 
 def test_a_cancelled_task_takes_its_subprocesses_along(
     pool: Executor, tmp_path: Path, is_detached: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(run, "GRACE_SECONDS", 60.0)
+    monkeypatch.setattr(runner, "GRACE_SECONDS", 60.0)
     future = pool.submit(work.start_a_family, tmp_path, is_detached=is_detached)
     until((tmp_path / "pids").exists)
     family = [psutil.Process(int(pid)) for pid in (tmp_path / "pids").read_text().split()]

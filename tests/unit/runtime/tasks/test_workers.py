@@ -43,7 +43,7 @@ from ringcast import (
     WorkerLost,
 )
 from ringcast.runtime.cli.commands import cli
-from ringcast.runtime.tasks.running import run
+from ringcast.runtime.tasks.running import runner
 from ringcast.runtime.workers import idle
 from tests.unit.runtime.places import eventually, new_cluster
 from tests.unit.runtime.tasks import work
@@ -218,7 +218,7 @@ async def test_cancelling_interrupts_and_then_kills(
     tasks: Tasks, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for is_stubborn in (False, True):
-        monkeypatch.setattr(run, "GRACE_SECONDS", 60.0)
+        monkeypatch.setattr(runner, "GRACE_SECONDS", 60.0)
         (folder := tmp_path / str(is_stubborn)).mkdir()
         pid = await tasks.submit(os.getpid)
         held, waiting = tasks.submit(work.hold, folder, is_stubborn=is_stubborn), tasks.submit((folder / "ran").touch)
@@ -226,7 +226,7 @@ async def test_cancelling_interrupts_and_then_kills(
         waiting.cancel()
         held.cancel()
         await until((folder / "cancelled").exists)
-        monkeypatch.setattr(run, "GRACE_SECONDS", 0.0 if is_stubborn else 60.0)
+        monkeypatch.setattr(runner, "GRACE_SECONDS", 0.0 if is_stubborn else 60.0)
         assert (await tasks.submit(os.getpid) != pid) == is_stubborn
         assert not (folder / "ran").exists()
     with pytest.raises(CallTimeout, match=r"timeout=0\.01"):
