@@ -9,8 +9,6 @@ from collections import deque
 
 from .clock import monotonic
 
-__all__ = ["publish_delays", "seconds_held_up", "slow_loop_reason"]
-
 SLOW = 0.3
 """A loop that was late for this fraction of a timeout may have caused it."""
 

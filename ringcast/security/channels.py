@@ -7,8 +7,6 @@ then negotiate that channel's ALPN name, so an attacker cannot redirect a connec
 from collections.abc import Mapping
 from typing import Final
 
-__all__ = ["ALPN", "CLIENTS", "CONTROL", "LINKS", "MEMBERSHIP", "WATCHDOG"]
-
 MEMBERSHIP: Final = b"M"
 """Joins, views and other membership messages that do not fit in a datagram."""
 LINKS: Final = b"A"

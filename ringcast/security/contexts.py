@@ -10,8 +10,6 @@ from ringcast.system.private import temporary_file
 
 from .leaf import Leaf
 
-__all__ = ["client_side", "server_side"]
-
 
 def server_side(leaf: Leaf, trusted_cas: bytes, alpn: str) -> ssl.SSLContext:
     """Return a context for incoming connections; `trusted_cas` holds the trusted CA certificates (PEM)."""

@@ -34,8 +34,6 @@ from .private import read_private
 from .secret import Secret
 from .signed_id import is_own_id
 
-__all__ = ["OLD_CA_GRACE", "Credential", "ask_for_key", "is_credential", "issue", "sni_name", "without"]
-
 _BLOCK = re.compile(rb"-----BEGIN ([A-Z ]+)-----\n(.*?)-----END \1-----\n?", re.DOTALL)
 _GOSSIP = "RINGCAST GOSSIP KEY"
 _OLDER = "RINGCAST OLDER KEYS"

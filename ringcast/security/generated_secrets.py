@@ -23,24 +23,6 @@ from ringcast.errors import ConfigError
 
 from .private import user_data, usual_data, write_private
 
-__all__ = [
-    "DEFAULT_CLUSTER",
-    "Project",
-    "existing_secrets",
-    "has_project_secret",
-    "identities_of",
-    "is_generated",
-    "is_marked",
-    "project_advice",
-    "project_around",
-    "project_folder",
-    "project_secret",
-    "running_script",
-    "user_secret",
-    "usual_secrets",
-    "working_project",
-]
-
 DEFAULT_CLUSTER = "default"
 
 _NAME = "secret"

@@ -24,18 +24,6 @@ if TYPE_CHECKING:
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 
-__all__ = [
-    "ALLOWED",
-    "CLIENT",
-    "HTTP_SIGNER",
-    "NODE",
-    "Identity",
-    "Role",
-    "fingerprint",
-    "identity_of",
-    "identity_uri",
-    "signer_name",
-]
 
 Role = Literal["node", "client"]
 NODE: Role = "node"

@@ -12,8 +12,6 @@ References:
     RFC 5869 (HKDF).
 """
 
-__all__ = ["authority_seed", "derived", "discovery_tag", "gossip_key", "key_id"]
-
 _SALT = b"ringcast secret 1"
 
 

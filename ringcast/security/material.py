@@ -27,7 +27,6 @@ from .text_files import normalised
 if TYPE_CHECKING:
     from .authority import OwnKey
 
-__all__ = ["LIFETIME", "Certificates", "FromCertificates", "FromCredential", "FromSecret", "Material", "Origin"]
 
 LIFETIME = 24 * 3600.0
 """Lifetime in seconds of a certificate that a node issues to itself. It is renewed after half this time."""

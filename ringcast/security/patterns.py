@@ -10,8 +10,6 @@ import re
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-__all__ = ["allows", "allows_names", "last_part", "wider_pattern"]
-
 _DIGEST = re.compile(r"@[0-9a-f]{16}$")
 """The suffix of the name of a class that is serialised by value."""
 

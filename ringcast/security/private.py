@@ -13,18 +13,6 @@ from ringcast.system import files, private
 from .redaction import holds_secret
 from .text_files import normalised
 
-__all__ = [
-    "INSTEAD",
-    "create_private",
-    "is_dry_run",
-    "path_of",
-    "read_private",
-    "read_verbatim",
-    "user_data",
-    "usual_data",
-    "write_private",
-]
-
 INSTEAD = "instead-of"
 """A marker file in a test run's data folder. It holds the path of the real folder that the test folder replaces."""
 

@@ -11,8 +11,6 @@ from itertools import pairwise
 from pathlib import PurePath
 from typing import cast
 
-__all__ = ["holds_secret", "shown", "shown_address"]
-
 _SHORTEST = 32
 """The minimum length of a secret in characters, see `secret`."""
 

@@ -9,8 +9,6 @@ from pathlib import Path
 
 from ringcast.system.private import temporary_file
 
-__all__ = ["secret_file"]
-
 
 def secret_file(secret: bytes) -> AbstractContextManager[Path]:
     """Write a secret to a private file and yield its path, which is valid until the context exits."""

@@ -10,8 +10,6 @@ With an external CA all names are assigned, so ids reveal nothing, unless the ce
 
 import re
 
-__all__ = ["is_own_id"]
-
 _OWN_ID = re.compile(r"[0-9a-f]{12}")
 
 

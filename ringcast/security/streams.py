@@ -16,8 +16,6 @@ from ringcast.system import host_names
 
 from .tunnel import Tunnel
 
-__all__ = ["accepted", "dialled"]
-
 
 class _Reader(asyncio.StreamReader):
     """A stream reader that returns all buffered data before it reports a connection reset."""

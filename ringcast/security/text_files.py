@@ -12,8 +12,6 @@ from pathlib import Path
 from ringcast.errors import ConfigError
 from ringcast.legacy.secret_files import converted
 
-__all__ = ["normalised"]
-
 _MARK = re.compile(r"rc1\.\d{9,12}\.|-----BEGIN [A-Z]", re.ASCII)
 """Occurs in the files that ringcast writes, and not in random bytes."""
 

@@ -28,8 +28,6 @@ from typing import Any, cast
 
 from ringcast.interpreter.standard_library import inner_tls_object
 
-__all__ = ["LINGER", "Tunnel"]
-
 LINGER = 1.0
 """Seconds that the peer has to read a handshake alert, or to read pending data after sending ``close_notify``."""
 

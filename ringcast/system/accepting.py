@@ -14,8 +14,6 @@ from contextlib import contextmanager
 
 from ..interpreter.event_loop import shadow_method, unshadow_method
 
-__all__ = ["accepting_in_turns"]
-
 if sys.platform == "win32":
     import asyncio
     import functools

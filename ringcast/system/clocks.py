@@ -7,8 +7,6 @@ from importlib.machinery import BuiltinImporter
 from importlib.util import module_from_spec
 from types import MethodType
 
-__all__ = ["boot_time", "monotonic", "unix_time"]
-
 assert time.__spec__ is not None
 _time = module_from_spec(time.__spec__)
 BuiltinImporter.exec_module(_time)

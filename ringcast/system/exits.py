@@ -12,8 +12,6 @@ from collections.abc import Generator
 
 from ringcast.interpreter.memory import open_files
 
-__all__ = ["ending_after", "flush_files", "limit_exit"]
-
 EXIT_TIMEOUT = 60.0
 """Seconds that exit functions and finalizers have. A process that takes longer prints where it hangs, and is ended."""
 

@@ -14,22 +14,6 @@ if sys.platform == "win32":
 else:
     import fcntl
 
-__all__ = [
-    "append",
-    "close_and_remove",
-    "copy_permissions",
-    "flush_folder",
-    "flush_to_disk",
-    "open_file",
-    "open_to_read",
-    "read_at",
-    "read_start",
-    "remove",
-    "rename_new",
-    "replace",
-    "write_at",
-]
-
 
 _PAUSES = (0.001, 0.004, 0.015, 0.03, 0.05, 0.1, 0.3, 0.5)
 """Seconds between the tries of `_retrying`."""

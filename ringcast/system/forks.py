@@ -28,8 +28,6 @@ from typing import Protocol
 
 from ..interpreter.event_loop import descriptors_of, replace_kernel_object, selector_of
 
-__all__ = ["Inherited", "close_inherited", "close_inherited_loop", "leave_to_parent", "notify_after_fork"]
-
 _FD_DIRECTORY = "/dev/fd"
 """Directory that lists the open file descriptors, on Linux and macOS."""
 

@@ -22,8 +22,6 @@ if sys.platform == "win32":
         _fields_ = (("length", DWORD), ("load", DWORD), ("physical", ctypes.c_uint64), ("others", ctypes.c_uint64 * 6))
 
 
-__all__ = ["CpuQuota", "Hardware", "MemoryLimit", "cpu_quota", "hardware", "memory_limit"]
-
 _READ_BYTES = 4096
 
 

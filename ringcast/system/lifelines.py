@@ -15,8 +15,6 @@ from collections.abc import AsyncGenerator, Mapping, Sequence
 if sys.platform == "win32":
     from .worker_jobs import interpreter
 
-__all__ = ["Supervised", "supervised", "take_lifeline", "until_closed"]
-
 
 class Supervised:
     """A process, and the supervisor's end of its lifeline."""

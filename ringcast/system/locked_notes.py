@@ -18,8 +18,6 @@ from collections.abc import Generator, Iterator
 from .forks import close_inherited, notify_after_fork
 from .locks import lock, unlock
 
-__all__ = ["ForeignFileError", "MemoryNotes", "SharedNotes", "open_notes"]
-
 _INDEX = "index"
 """The file that names the living notes below its own name. Its lock lets one process at a time use the folder."""
 

@@ -11,8 +11,6 @@ from pathlib import Path
 
 from .files import close_and_remove, open_file
 
-__all__ = ["lock", "lock_byte", "replacing", "unlock", "unlock_byte"]
-
 if sys.platform == "win32":
     import ctypes
     import errno

@@ -5,8 +5,6 @@ import os
 import socket
 from pathlib import Path
 
-__all__ = ["boot_id", "has_ended", "machine_name", "network_name", "process_name"]
-
 _BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 
 

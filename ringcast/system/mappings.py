@@ -19,7 +19,6 @@ import weakref
 if sys.platform == "linux":
     import fcntl
 
-__all__ = ["create_in_memory", "is_locked", "lock_for_reading", "map_privately", "mappings_hold_locks", "may_map"]
 
 MAPPINGS_MAX = 16_384
 """The mappings of one process. Linux allows 65,530 in all."""

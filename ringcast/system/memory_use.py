@@ -16,18 +16,6 @@ if sys.platform == "win32":
 else:
     from . import process_groups
 
-__all__ = [
-    "HAS_CONTAINERS",
-    "LIMITS_MEMORY",
-    "container_bytes",
-    "family_bytes",
-    "machine_bytes",
-    "node_bytes",
-    "node_bytes_without",
-    "private_bytes",
-    "proportional_bytes",
-    "unshared_bytes",
-]
 
 HAS_CONTAINERS = sys.platform == "linux"
 """Whether all processes of a node may be killed together, because one of them takes too much memory."""

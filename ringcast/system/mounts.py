@@ -9,8 +9,6 @@ import re
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-__all__ = ["Mount", "mount_of"]
-
 _MOUNTS = Path("/proc/self/mountinfo")
 
 

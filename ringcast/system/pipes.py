@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable
 if sys.platform == "win32":
     from .win32 import msvcrt, winapi
 
-__all__ = ["PipeReader", "new_pipe", "waiter_for"]
 
 PIPE_BYTES = 1 << 16
 POLL_SECONDS = 0.02

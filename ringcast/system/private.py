@@ -15,8 +15,6 @@ if sys.platform == "win32":
 
     from . import access_lists
 
-__all__ = ["data_home", "new_file", "temporary_file", "user_name", "why_exposed", "why_unreadable"]
-
 
 def new_file(folder: Path, prefix: str, suffix: str = "") -> tuple[int, Path]:
     """Create a private file with a random part in its name, and return its descriptor and path."""

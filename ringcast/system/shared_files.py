@@ -12,20 +12,6 @@ else:
     import fcntl
     import resource
 
-__all__ = [
-    "MEMORY_FOLDER",
-    "allocate",
-    "allow_descriptors",
-    "hold_folder",
-    "is_in_memory",
-    "is_mostly_free",
-    "is_own_folder",
-    "is_sealed",
-    "open_private",
-    "seal",
-    "take_abandoned",
-    "unseal",
-]
 
 MEMORY_FOLDER: str | None = None if sys.platform == "win32" else "/dev/shm"
 """The folder whose files are in memory, which macOS lacks. On Windows the temporary folder takes its place."""

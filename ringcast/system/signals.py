@@ -7,8 +7,6 @@ import sys
 import threading
 from collections.abc import Callable
 
-__all__ = ["STOPPING", "ask_self_to_stop", "handle", "reset", "reset_sigterm_in_forks", "resume_calls_after"]
-
 STOPPING = tuple(signal.Signals[name] for name in ("SIGTERM", "SIGINT", "SIGBREAK") if hasattr(signal, name))
 
 

@@ -9,8 +9,6 @@ import signal
 import sys
 from collections.abc import Callable, Generator
 
-__all__ = ["CAN_WRITE_WITHOUT_BLOCKING", "WRITE_BYTES", "keyboard", "on_resize", "print_utf8", "write_some"]
-
 CAN_WRITE_WITHOUT_BLOCKING = sys.platform != "win32"
 """Whether `write_some` works. Windows cannot wait for room in a pipe."""
 

@@ -23,7 +23,6 @@ class Snapshots:
         """None stands for the next part of the block."""
 
     def __len__(self) -> int:
-        """Return the number of buffers."""
         return len(self._buffers)
 
     def add(self, data: memoryview) -> None:

@@ -135,7 +135,6 @@ class VirtualFolder:
         self._has_lock = False
 
     def __str__(self) -> str:
-        """Return the folder's path."""
         return self._path
 
     def read(self, path: str) -> bytes:

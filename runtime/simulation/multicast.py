@@ -27,7 +27,6 @@ class MulticastGroup:
     """The multicast group that all simulated nodes share."""
 
     def __init__(self, network: Network) -> None:
-        """Carry announcements over a network."""
         self.network = network
         self.listeners: dict[_Listener, None] = {}
 
@@ -77,12 +76,10 @@ class MulticastSource:
     is_explicit = False
 
     def __init__(self, group: MulticastGroup) -> None:
-        """Create a source that is not started yet."""
         self._group = group
         self._listener: _Listener | None = None
 
     def __repr__(self) -> str:
-        """Show the class name."""
         return "MulticastSource()"
 
     async def start(

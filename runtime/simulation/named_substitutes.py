@@ -27,7 +27,6 @@ class NamedSubstitute:
         self.__name__ = self.__qualname__ = name.partition(":")[2]
 
     def __call__(self, *args: object, **kwargs: object) -> object:
-        """Call the substitute."""
         return self._function(*args, **kwargs)
 
     def __reduce__(self) -> tuple[Any, ...]:

@@ -83,7 +83,6 @@ class LogEntry:
     values: dict[str, Any]
 
     def __str__(self) -> str:
-        """Format the entry as one line."""
         values = " ".join(f"{name}={value!r:.300}" for name, value in self.values.items() if name not in HIDDEN_FIELDS)
         return f"{self.now:10.6f} {self.machine:8} {self.level:8} {self.event} {values}"
 

@@ -46,11 +46,9 @@ class VirtualSocket:
         self._number = process.take_descriptor(self)
 
     def __enter__(self) -> Self:
-        """Return the socket."""
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Close."""
         self.close()
 
     def fileno(self) -> int:
@@ -141,7 +139,6 @@ class DatagramSocket(VirtualSocket):
     """A UDP socket."""
 
     def __init__(self, process: Process, family: int, kind: int) -> None:
-        """Create a socket with an empty receive buffer."""
         super().__init__(process, family, kind)
         self._received: deque[tuple[bytes, Address]] = deque()
         self._received_bytes = 0
@@ -187,7 +184,6 @@ class StreamSocket(VirtualSocket):
     """A TCP socket: one that listens, or one end of a connection."""
 
     def __init__(self, process: Process, family: int, kind: int) -> None:
-        """Create a socket that is neither listening nor connected."""
         super().__init__(process, family, kind)
         self.end: tcp.End | None = None
         self.backlog = 0

@@ -113,11 +113,9 @@ class ForwardedStream:
         self._items: AsyncIterator[Any] | None = None
 
     def __aiter__(self) -> ForwardedStream:
-        """Return itself."""
         return self
 
     async def __anext__(self) -> Any:
-        """Return the next item."""
         found = await self._forwarder.do(self._next)
         if found is None:
             raise StopAsyncIteration

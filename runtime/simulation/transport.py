@@ -39,7 +39,6 @@ class Transport(asyncio.Transport):
         self._end.on_room = self._on_room
 
     def __repr__(self) -> str:
-        """Show the two ends."""
         return f"<Transport {self._end.local} to {self._end.remote}>"
 
     def begin(self) -> None:

@@ -26,7 +26,6 @@ class NodeStream:
     """
 
     def __init__(self, *, is_error: bool) -> None:
-        """Begin with no backlog."""
         self.backlog_bytes = 0
         self._is_error = is_error
         self._backlog = deque[bytes]()

@@ -30,7 +30,6 @@ class PrintedLines:
     """One stream of one worker."""
 
     def __init__(self) -> None:
-        """Begin at the start of a line."""
         self._decoder = codecs.getincrementaldecoder("utf-8")("backslashreplace")
         self._unfinished = ""
         self._keeper: LineKeeper | None = None

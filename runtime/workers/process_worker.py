@@ -201,7 +201,6 @@ class ProcessWorker:
         return cast("Event", event)
 
     def cut(self) -> None:
-        """Ask for the results so far, and for the tasks that have not begun."""
         self._child.nudge()
 
     def interrupt(self, position: int) -> None:
@@ -252,7 +251,6 @@ class ProcessWorker:
                 self._child.inspect()
 
     def resident_bytes(self) -> int | None:
-        """Return the memory of the process, if it is known."""
         return self._child.resident_bytes()
 
     @property
@@ -267,7 +265,6 @@ class ProcessWorker:
         return await self._child.has_server_got_sigterm()
 
     def has_subprocesses(self) -> bool:
-        """Return whether a process that it has started still runs."""
         return self._child.has_descendants()
 
     def send(self, message: object) -> None:

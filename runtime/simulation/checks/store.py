@@ -19,8 +19,6 @@ from ...stores.transactions import OpenTransaction, RowVersion
 from ..world import World
 from .checkers import Checker
 
-__all__ = ["HEALTHY", "RowChecker", "SimulatedStore", "Weather"]
-
 
 @dataclass(frozen=True, slots=True)
 class Weather:

@@ -46,14 +46,12 @@ class PlainPacking:
     def call(
         self, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any], options: TaskOptions, receiver: OutcomeReceiver
     ) -> Span:
-        """Pack one `submit`."""
         routine = self.routine(fn, options)
         routine.is_map = False
         payload = self.argument([list(args), kwargs])[0]
         return Span(routine, receiver, 0, [payload])
 
     def routine(self, fn: Any, options: TaskOptions) -> Routine:
-        """Pack the function of a `map`."""
         declaration = declaration_of(fn)
         if options != checked_options(declaration.given if declaration else {}):
             raise NotAllowed(f"clients and limited nodes cannot set the options of {name_of(fn)}: give them to @task")
@@ -117,7 +115,6 @@ class Relay:
         self._advance()
 
     def cancel(self, receiver: OutcomeReceiver) -> None:
-        """Cancel the tasks of a receiver."""
         receiver.is_cancelled = True
         for sending, span in self._in_flight.items():
             if span.receiver is receiver:

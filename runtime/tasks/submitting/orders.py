@@ -70,7 +70,6 @@ class Orders:
         return Span(routine, receiver, 0, [payload], size, holds, prefers)
 
     def routine(self, fn: Any, options: TaskOptions) -> Routine:
-        """Pack the function of a `map`."""
         routine = self._new_routine(fn, options, is_packed=True)
         routine.is_map = True
         routine.carried = self._carried.packed()
@@ -95,7 +94,6 @@ class Orders:
         return self._packer.load(outcome)
 
     def put(self, value: object) -> Kept[Any]:
-        """Keep a value on this node."""
         handle = self._packer.dump(value, file_bytes=0).payload[0]
         return self._transfers.own(handle)
 

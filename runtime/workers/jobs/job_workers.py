@@ -398,11 +398,9 @@ class Reservation:
         """Why the attempt cannot run, or was interrupted."""
 
     def __enter__(self) -> Self:
-        """Return the reservation."""
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        """Release the reservation."""
         self.release()
 
     @property
