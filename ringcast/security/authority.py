@@ -24,8 +24,6 @@ from .keys import authority_seed
 from .leaf import Leaf
 from .secret import Key
 
-__all__ = ["Authority", "Leaf", "OwnKey"]
-
 _SKEW = 3600.0
 """Seconds by which certificates are backdated to allow for clock skew."""
 

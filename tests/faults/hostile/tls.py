@@ -36,10 +36,11 @@ from ringcast.discovery.transport.preamble import PREAMBLE_BYTES, channel_of, pr
 from ringcast.runtime.codec.codec import Codec
 from ringcast.runtime.transport import frames as wire
 from ringcast.security import streams
-from ringcast.security.authority import Authority, Leaf, OwnKey
+from ringcast.security.authority import Authority, OwnKey
 from ringcast.security.channels import ALPN, LINKS, MEMBERSHIP
 from ringcast.security.contexts import client_side, server_side
 from ringcast.security.identity import CLIENT, NODE
+from ringcast.security.leaf import Leaf
 from ringcast.security.secret import Secret, new_key
 from ringcast.security.trust import Trust, explained
 

@@ -15,11 +15,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from ringcast.errors import ConfigError, HandshakeRefused
-from ringcast.security.authority import Authority, Leaf, OwnKey
+from ringcast.security.authority import Authority, OwnKey
 from ringcast.security.channels import ALPN, CLIENTS, CONTROL, LINKS, MEMBERSHIP
 from ringcast.security.contexts import client_side
 from ringcast.security.credential import OLD_CA_GRACE, Credential, issue
 from ringcast.security.identity import CLIENT, NODE, Identity, Role, identity_of, identity_uri
+from ringcast.security.leaf import Leaf
 from ringcast.security.material import LIFETIME, Certificates, FromCredential, FromSecret
 from ringcast.security.private import write_private
 from ringcast.security.secret import Key, Secret, new_key
