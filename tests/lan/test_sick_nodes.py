@@ -39,9 +39,6 @@ class Dimmer(Actor, name="lan.Dimmer", idle_after=2):
     async def load(self) -> int:
         return await self.context.last_checkpoint(0)
 
-    async def fade(self) -> None:
-        await asyncio.sleep(12)
-
 
 async def dimmer_on(node: Any) -> Any:
     refs = (node.ref(Dimmer, key) for key in range(100))
@@ -51,27 +48,30 @@ async def dimmer_on(node: Any) -> Any:
     pytest.fail("the node owns no key")
 
 
+async def disk_fault_of(node: Node) -> str | None:
+    return node._parts.checkpoints.disk_fault
+
+
 def logged(c: Cluster, text: str) -> list[str]:
     return [entry.machine for entry in c.sim.log if text in str(entry)]
 
 
 @pytest.mark.parametrize("sick", [0, 1, 2])
 @simulated
-async def test_a_timeout_names_the_hanging_disk_and_a_slow_save_succeeds(sick: int) -> None:
+async def test_a_report_names_the_hanging_disk_and_a_slow_save_succeeds(sick: int) -> None:
     async with storeless_cluster(3, data_dir="/data", config=NodeConfig(ask_timeout=3)) as c:
         dimmer = await dimmer_on(c.node(0))
         with hanging_disk(c, c.node(sick)):
             saving = asyncio.ensure_future(using(dimmer, timeout=60).save(1))
             await asyncio.sleep(4)
-            with pytest.raises(CallTimeout, match=f"ringcast drain {c.node(sick).id}"):
+            with pytest.raises(CallTimeout, match="time limit"):
                 await dimmer.save(2)
             await asyncio.sleep(10)
             assert not saving.done()
             assert logged(c, "the disk hangs") == [c.node(sick).name]
+            assert [index for index in range(3) if await c.node(index).run(disk_fault_of)] == [sick]
         await saving
         assert await dimmer.load() == 1
-        with pytest.raises(CallTimeout, match="time limit; raise the timeout"):
-            await dimmer.fade()
 
 
 @pytest.mark.parametrize("sick", [0, 1])

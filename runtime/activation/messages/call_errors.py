@@ -102,8 +102,6 @@ def timed_out(cell: Cell, message: Message, certainty: Certainty, place: str) ->
         advice = "the actor has failed, and the log of its node has the traceback"
     else:
         advice = "raise the timeout with using(ref, timeout=…), or see what the actor does with `ringcast why`"
-    if (checkpoint_wait := cell.host.checkpoints.describe_wait(cell)) is not None:
-        advice = f"{checkpoint_wait}. Otherwise, {advice}"
     what = f"{cell.name}.{message.name} did not answer within its time limit; {advice}"
     error = cell.error(CallTimeout, message, what, certainty, place)
     assert isinstance(error, CallTimeout)
