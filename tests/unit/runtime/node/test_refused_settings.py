@@ -40,7 +40,7 @@ EXPLICIT_DEFAULT = NodeConfig(ask_timeout=30.0)
         (pickle.loads(pickle.dumps(NodeConfig())), 5),
         (NodeConfig(ask_timeout=7), 7),
         (EXPLICIT_DEFAULT, 30),
-        (NodeConfig(30.0), 30),
+        (PatientConfig(30.0), 30),
         (replace(EXPLICIT_DEFAULT, drain_timeout=120), 30),
         (copy.deepcopy(EXPLICIT_DEFAULT), 30),
         (pickle.loads(pickle.dumps(EXPLICIT_DEFAULT)), 30),
@@ -53,6 +53,16 @@ def test_the_variable_fills_the_fields_that_the_code_has_not_given(
     monkeypatch.setenv("RINGCAST_CONFIG", "ask_timeout=5,pickle=false")
     found = Node(discovery=[], config=config)._options.config
     assert found == replace(config or NodeConfig(), ask_timeout=ask_timeout, pickle=False)
+
+
+def test_the_fields_are_given_by_name() -> None:
+    with pytest.raises(TypeError, match="positional"):
+        NodeConfig(30.0)  # type: ignore[call-arg]
+
+
+def test_a_switch_takes_no_text() -> None:
+    with pytest.raises(ConfigError, match="True or False"):
+        NodeConfig(client_tracebacks="false")  # type: ignore[arg-type]
 
 
 def test_a_switch_at_its_default_counts_as_given(monkeypatch: pytest.MonkeyPatch) -> None:
