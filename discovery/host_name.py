@@ -10,8 +10,6 @@ import re
 from .features import HOST_NAME, listed_value
 from .member import Member
 
-__all__ = ["clean_host", "host_feature", "host_of", "with_host"]
-
 HOST_NAME_MAX = 64
 """The most characters of a host name. A longer one is cut."""
 

@@ -19,8 +19,6 @@ import threading
 
 from ringcast._timing.clock import boot_time
 
-__all__ = ["NEVER", "Gate", "boot_time"]
-
 NEVER = float("-inf")
 
 

@@ -15,8 +15,6 @@ from .partitions.handoff import Open, Shares
 from .storage.archive import Archive
 from .storage.cluster_row import Register
 
-__all__ = ["AgreementSetup", "Callbacks"]
-
 
 @dataclass(frozen=True, slots=True)
 class Callbacks:

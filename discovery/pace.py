@@ -10,8 +10,6 @@ Leases, promises and the other times on which safety rests are never stretched. 
 
 from .profile import Profile
 
-__all__ = ["MembershipPace"]
-
 _ON_TIME_RETRIES = 0.15
 """The share of the retry interval by which timers may be late on average, without any effect."""
 

@@ -10,8 +10,6 @@ References:
 
 from dataclasses import dataclass, replace
 
-__all__ = ["LAN", "LOCAL", "WAN", "Profile"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:

@@ -17,14 +17,6 @@ from dataclasses import replace
 from .features import PATHS, Paths
 from .member import Member, View, once_per_view
 
-__all__ = [
-    "hosts_actors",
-    "is_reached_host",
-    "must_dial",
-    "unreached_ids",
-    "with_paths",
-]
-
 
 def hosts_actors(member: Member) -> bool:
     """Return whether a member offers to host actors."""

@@ -13,8 +13,6 @@ from typing import Any
 from ringcast._timing.clock import keep_real_time
 from ringcast.system.forks import close_inherited_loop
 
-__all__ = ["LoopThread", "TickThread"]
-
 STOP_SECONDS = 1.0
 """How long `TickThread.stop` waits for a call that is under way."""
 

@@ -13,8 +13,6 @@ from ..messages.agreement import Amendment
 from ..messages.sizes import record_bytes
 from .view_log import ViewLog, fitting, wire_digest_of
 
-__all__ = ["amendment_of", "amendments_after", "apply_amendment"]
-
 
 def amendment_of(before: View, view: View) -> Amendment:
     """Return the difference between a view and the one before. A changed record is dropped and added."""

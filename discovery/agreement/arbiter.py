@@ -17,7 +17,7 @@ The rules for what a node reads:
 * *Stand by.* A new node that sees a live row, but reaches none of its members, waits instead of founding a generation.
 * *Yield.* A member that sees the row of another generation ends its incarnation, and joins that one or stands by.
 * *Anchor.* Where the store decides, a member serves only while the row cannot have gone stale: for T from a time before
-  its last write. That is its *takeover deadline*. `step_aside.py` handles a member that alone misses it.
+  its last write. That is its *takeover deadline*. `StepAside` handles a member that alone misses it.
 * *Spare.* Under a guarded view, a row that announces no next view lets a member serve for one lease without the voters.
 * *Fall behind.* Under a guarded view, a row with a later view extends neither of these two limits.
 
@@ -34,8 +34,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from ..member import Member, View
-from ..messages.agreement import Meet
-from ..messages.effects import Depart, Dial, Effect, StandBy, Warn
+from ..messages.agreement import Meet, Seeking
+from ..messages.effects import Depart, Dial, Effect, Send, StandBy, Warn
 from ..pace import MembershipPace
 from ..profile import Profile
 from ..storage.cluster_row import ClusterRowContents, has_store, is_decided_by_store
@@ -47,10 +47,7 @@ from .row_reasons import reason_of_applicant, reason_of_founder, reason_of_membe
 from .row_schedule import RowPurpose, RowRequest, RowSchedule
 from .row_watch import RowWatch
 from .row_writer import ClusterRowWriter
-from .step_aside import StepAside
 from .takeover_backoff import TakeoverBackoff
-
-__all__ = ["Arbiter", "Founded", "RowSeen", "ViewDecided"]
 
 _DIALS_MAX = 8
 """Addresses that a node dials after each read."""
@@ -60,6 +57,13 @@ _STAND_BY_WINDOWS = 2
 
 _START_WAIT_MAX = 7.0
 """The longest T for which a start waits for a row to go stale."""
+
+
+_ASKED_MAX = 8
+"""How many other members are asked."""
+
+_OTHERS_SERVE_FOR = 0.6
+"""The share of T for which another member must serve. If all lose the store, they stop within 0.4 T of each other."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -457,3 +461,49 @@ class Arbiter:
 def _needs_frequent_reads(state: GenerationState | Joiner, now: float) -> bool:
     """Return whether reads of the row must stand in for a member's missing renewals, and so be as frequent."""
     return isinstance(state, GenerationState) and state.permit.is_lease_overdue(now) and is_guarded(state.view)
+
+
+@dataclass(frozen=True, slots=True)
+class _ServingStreak:
+    """The times of the first and the last in an unbroken series of a member's answers that it serves."""
+
+    first_at: float
+    last_at: float
+
+
+class StepAside:
+    """The rule "Step aside": a member leaves its generation if others keep serving while it cannot reach the store.
+
+    With ``split_brain="store"``, such a member cannot serve. But it still renews its lease, so the others never remove
+    it, and its actors would stay unavailable. It therefore ends its incarnation, and joins again when the store
+    answers.
+
+    If the store is down for everybody, that would only restart actors in vain. So the member first asks the others
+    whether they serve. T stands for ``takeover_after``.
+    """
+
+    def __init__(self, timeout: float) -> None:
+        """Start without any answer. `timeout` is T in seconds."""
+        self._timeout = timeout
+        self._streaks: dict[str, _ServingStreak] = {}
+
+    def ask_others(self, state: GenerationState | Joiner, now: float) -> list[Effect]:
+        """Ask other members whether they serve, if only the store keeps this one from serving."""
+        if isinstance(state, Joiner) or not state.permit.is_stopped_only_by_row(now):
+            self._streaks.clear()  # the answers from one outage must not count in the next
+            return []
+        others = [member for member in state.view.members if member.id != state.me.id and has_store(member)]
+        # A member answers `Seeking` with `Meet`, which says whether it serves.
+        question = Seeking(state.me, vote="", is_candidate=False)
+        return [Send(member.address, question) for member in others[:_ASKED_MAX]]
+
+    def on_answer(self, meet: Meet, member_id: str, state: GenerationState, now: float) -> None:
+        """Record another member's answer, and end this incarnation once that member has served for long enough."""
+        streak = self._streaks.pop(member_id, None)
+        if not meet.is_serving or not state.permit.is_stopped_only_by_row(now):
+            return
+        # After a long gap between its answers, the member may have been without the store too.
+        first_at = streak.first_at if streak is not None and now < streak.last_at + self._timeout / 2 else now
+        self._streaks[member_id] = _ServingStreak(first_at, now)
+        if now >= first_at + _OTHERS_SERVE_FOR * self._timeout:
+            state.own.fence("the other members reach the store, and this one does not", may_rejoin=False)

@@ -26,8 +26,6 @@ from ..member import Identity, Member, View
 from ..profile import Profile
 from ..reachability import is_reached_host
 
-__all__ = ["BrokenPath", "BrokenPaths", "Evidence"]
-
 
 class Evidence(enum.Enum):
     """The states of a reported path; see the module's docstring."""

@@ -14,8 +14,6 @@ References:
 from ..features import CONTINUES
 from ..member import Member, View
 
-__all__ = ["MajorityWait", "all_continue", "continues"]
-
 
 def continues(member: Member) -> bool:
     """Return whether a member asks to go on without a majority."""

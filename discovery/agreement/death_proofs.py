@@ -27,8 +27,6 @@ from ..member import Identity, Member
 from ..messages.effects import Check, Effect
 from ..profile import Profile
 
-__all__ = ["DeathProofs", "is_same_process"]
-
 _TRIES = 3
 _TRY_PAUSE = 0.2
 """Seconds between the first `_TRIES` connection attempts. Later attempts are one lease duration apart."""

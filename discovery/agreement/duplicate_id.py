@@ -25,8 +25,6 @@ from ..messages.effects import Effect, Send
 from ..messages.membership import Exchange
 from ..profile import Profile
 
-__all__ = ["DuplicateId"]
-
 _GRACE_LEASES = 3
 """Grace period, in lease durations, for the duplicate to stop or for a reported incarnation to reply."""
 

@@ -36,8 +36,6 @@ from ..profile import Profile
 from ..reachability import hosts_actors, is_reached_host
 from .waiting_reason import format_members
 
-__all__ = ["Entry", "EntryCheck"]
-
 _ANSWER_LEASES = 3
 """Lease durations for which a member's answer is awaited. They leave time for a second connection attempt."""
 

@@ -22,8 +22,6 @@ from ..member import View, once_per_view
 from ..storage.cluster_row import ClusterRowContents, has_store, is_decided_by_store
 from .quorum import voters_of
 
-__all__ = ["announces_next", "is_ahead", "is_guarded"]
-
 
 @once_per_view
 def is_guarded(view: View) -> bool:

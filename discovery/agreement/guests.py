@@ -27,19 +27,6 @@ from .quorum import voters_of
 from .row_schedule import RowSchedule
 from .row_watch import RowWatch
 
-__all__ = [
-    "COPY",
-    "CopyWarning",
-    "GuestCheck",
-    "OwnEntry",
-    "SeenGuests",
-    "Unproven",
-    "checks_guests",
-    "kept_guests",
-    "needs_proof",
-    "with_guest",
-]
-
 GUESTS_MAX = 16
 """The most guests in a row. A beat keeps half as many, so guests can spoil only so many swaps between two beats."""
 

@@ -16,8 +16,6 @@ from ..messages.effects import Check, Effect, Send
 from ..messages.membership import Exchange
 from ..profile import Profile
 
-__all__ = ["IdConflicts"]
-
 _PROOF_LEASES = 3
 """Lease durations into a conflict after which a message proves the member alive: no message is delayed that long."""
 

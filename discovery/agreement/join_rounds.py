@@ -11,8 +11,6 @@ from collections.abc import Collection
 from ..pace import MembershipPace
 from ..profile import Profile
 
-__all__ = ["JoinRounds"]
-
 _FEW_PEERS = 8
 """The most peers that are not a crowd."""
 

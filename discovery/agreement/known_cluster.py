@@ -14,8 +14,6 @@ References:
 
 from collections.abc import Iterable
 
-__all__ = ["KnownCluster"]
-
 
 class KnownCluster:
     """The voters, by address, of a cluster that may be serving without this node."""

@@ -13,8 +13,6 @@ from ..transport.address import split_address
 from .quorum import lease_quorum, voters_of
 from .spread import domains_of
 
-__all__ = ["Loss", "losses_of"]
-
 
 @dataclass(frozen=True, slots=True)
 class Loss:

@@ -14,8 +14,6 @@ from ..member import Identity, Member, View
 from ..messages.claims import MemberClaim
 from ..profile import Profile
 
-__all__ = ["MemberTracker"]
-
 _UNKNOWN_LEASES = 2
 """Lease durations that SWIM gets to learn of a new view's members, before those unknown to it become suspect."""
 

@@ -25,8 +25,6 @@ from .guests import CopyWarning
 from .quorum import voters_of, weight_of
 from .stranded import is_stranded
 
-__all__ = ["GenerationAdvertiser", "MergeRules", "MergeVerdict"]
-
 _IDLE_LEASES = 3
 """Lease durations without a lease after which a node moves to any generation that serves."""
 

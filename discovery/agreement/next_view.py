@@ -31,8 +31,6 @@ from .member_tracker import MemberTracker
 from .quorum import voters_of
 from .view_log import ViewLog, record_in
 
-__all__ = ["Application", "NextViewPlanner", "fits_store"]
-
 _APPLICATION_RETRIES = 3.75
 """Retry intervals after which an application expires unless it is resent."""
 

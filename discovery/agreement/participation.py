@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from ..member import Member, View
 from .view_log import ViewLog, record_in
 
-__all__ = ["Fencing", "Participation", "ParticipationPhase"]
-
 
 class ParticipationPhase(enum.Enum):
     """How close an incarnation is to leaving its generation."""

@@ -17,8 +17,6 @@ from .next_view import NextViewPlanner
 from .serving import ServingPermit
 from .view_log import record_in
 
-__all__ = ["PathReports"]
-
 
 class PathReports:
     """One voter's handling of `Unreached` messages."""

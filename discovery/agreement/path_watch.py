@@ -30,8 +30,6 @@ from ..profile import Profile
 from ..reachability import is_reached_host
 from .quorum import voters_of
 
-__all__ = ["PathState", "PathWatch"]
-
 _AWAITED_LEASES = 0.5
 """Lease durations without an answer after which a path is doubted."""
 

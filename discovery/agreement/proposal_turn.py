@@ -14,8 +14,6 @@ from ..member import Identity, Member, View
 from .next_view import NextViewPlanner
 from .quorum import is_quorum, voters_of
 
-__all__ = ["Proposal", "can_ever_decide", "make_proposal"]
-
 
 @dataclass(frozen=True, slots=True)
 class Proposal:

@@ -25,8 +25,6 @@ from ..profile import Profile
 from .proposal_turn import Proposal
 from .quorum import is_quorum, voters_of
 
-__all__ = ["Proposer"]
-
 _QUIET_PERIODS_MAX = 5
 """Maximum delay of a proposal that keeps changing, in multiples of the quiet period."""
 

@@ -31,18 +31,6 @@ from ..features import CALLER, ROLE
 from ..member import Identity, Member, View, once_per_view
 from .spread import spread_voters
 
-__all__ = [
-    "VOTERS_MAX",
-    "callers_of",
-    "counts_as_voter",
-    "is_full",
-    "is_quorum",
-    "is_small",
-    "lease_quorum",
-    "voters_of",
-    "weight_of",
-]
-
 VOTERS_MAX = 7
 """Maximum number of voters. More would make decisions slower and hardly any safer."""
 

@@ -17,8 +17,6 @@ from .participation import Participation
 from .proposal_turn import can_ever_decide
 from .quorum import voters_of
 
-__all__ = ["QuorumLoss"]
-
 
 class QuorumLoss:
     """One node's evidence that voters are gone for good."""

@@ -18,8 +18,6 @@ from .generation import GenerationState
 from .guests import COPY, CopyWarning, needs_proof
 from .joining import Joiner
 
-__all__ = ["RowGate"]
-
 
 @dataclass(frozen=True, slots=True)
 class _GatedMessage:

@@ -11,8 +11,6 @@ from ..transport.address import is_loopback, split_address
 from .generation import GenerationState
 from .row_watch import RowWatch
 
-__all__ = ["reason_of_applicant", "reason_of_founder", "reason_of_member", "why_foreign"]
-
 _ADDRESSES_MAX = 8
 """The most addresses that a reason lists."""
 

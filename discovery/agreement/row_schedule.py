@@ -18,8 +18,6 @@ from ..pace import MembershipPace
 from ..storage.cluster_row import ClusterRowContents
 from .row_watch import RowWatch
 
-__all__ = ["READ", "REQUESTS", "RowPurpose", "RowRequest", "RowSchedule"]
-
 REQUESTS = 5
 """Requests in each T."""
 

@@ -17,8 +17,6 @@ References:
 from ..member import View
 from ..storage.cluster_row import ClusterRowContents
 
-__all__ = ["RowWatch"]
-
 _NEVER = float("-inf")
 
 _GAP = 0.6

@@ -44,8 +44,6 @@ from .row_watch import RowWatch
 from .takeover_backoff import TakeoverBackoff
 from .view_log import is_next_view
 
-__all__ = ["ClusterRowWriter"]
-
 _CLASSES_MAX = 64
 """The most digests of classes in a row."""
 

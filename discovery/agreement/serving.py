@@ -22,8 +22,6 @@ from .guard import is_guarded
 from .lease import LeaseRenewer
 from .participation import Participation, ParticipationPhase
 
-__all__ = ["ServingPermit"]
-
 
 class ServingPermit:
     """The time limits within which one incarnation may serve.

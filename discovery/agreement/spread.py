@@ -29,8 +29,6 @@ from ..features import MACHINE
 from ..member import Member
 from ..transport.address import split_address
 
-__all__ = ["ZONE", "Domains", "domains_of", "far_apart", "spread_voters"]
-
 ZONE = "zone"
 """The label that names a member's zone."""
 

@@ -19,8 +19,6 @@ from ..profile import Profile
 from ..storage.cluster_row import is_storeless
 from .quorum import callers_of
 
-__all__ = ["is_new_host", "is_stranded", "stand_aside"]
-
 _STRANDED_LEASES = 15
 """Lease durations without a lease after which a caller is stranded. A shorter network partition changes nothing."""
 

@@ -12,8 +12,6 @@ A node on time that has seen no such loss takes the row as soon as it is stale. 
 from ..pace import MembershipPace
 from ..storage.cluster_row import ClusterRowContents
 
-__all__ = ["TakeoverBackoff"]
-
 _TIMEOUTS_MAX = 7
 """The longest additional wait, in multiples of T."""
 

@@ -15,9 +15,6 @@ from weakref import WeakKeyDictionary
 from ..member import KEY_BYTES, Identity, Member, View, once_per_view
 from ..messages.sizes import view_bytes
 
-__all__ = ["VIEWS_KEPT", "ViewLog", "digest_of", "fitting", "is_next_view", "record_in", "wire_digest_of"]
-
-
 VIEWS_KEPT = 128
 _SENT_MAX = 16
 """Maximum number of views in one message."""

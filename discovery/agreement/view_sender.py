@@ -15,8 +15,6 @@ from .quorum import voters_of, weight_of
 from .serving import ServingPermit
 from .view_log import record_in
 
-__all__ = ["ViewSender"]
-
 
 class ViewSender:
     """Makes messages from one node's view log. It changes no state."""

@@ -27,8 +27,6 @@ from ..messages.effects import Record
 from ..profile import Profile
 from .lease import promise_seconds
 
-__all__ = ["Held", "Voter"]
-
 
 @dataclass(frozen=True, slots=True)
 class Held:

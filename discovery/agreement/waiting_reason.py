@@ -12,8 +12,6 @@ from ..member import Member, View
 from .member_tracker import MemberTracker
 from .quorum import lease_quorum, voters_of
 
-__all__ = ["LogThrottle", "WaitingReason", "format_members", "waiting_for_voters"]
-
 _REPEATED_AFTER = 600.0
 """Seconds before the same reason is logged again, so that it stays near the end of the log."""
 

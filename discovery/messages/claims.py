@@ -15,8 +15,6 @@ References:
 import enum
 from dataclasses import dataclass
 
-__all__ = ["MemberClaim", "Status"]
-
 
 class Status(enum.IntEnum):
     """A node's status in SWIM. With equal counters, the higher value wins."""

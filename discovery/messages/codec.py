@@ -20,8 +20,6 @@ from .membership import MembershipPacket, WrongCluster
 from .msgpack_check import SHORT, check_msgpack
 from .sizes import pack
 
-__all__ = ["LEVELS_MAX", "PROTOCOL", "MembershipCodec", "Rejected", "cluster_tag"]
-
 PROTOCOL = 1
 """The version of the membership protocol; others are refused."""
 

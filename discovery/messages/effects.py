@@ -9,30 +9,6 @@ from .agreement import Ballot, Vote
 from .claims import MemberClaim
 from .membership import DatagramMessage, Message
 
-__all__ = [
-    "AddressFault",
-    "AskStore",
-    "Changed",
-    "Check",
-    "Depart",
-    "Dial",
-    "Effect",
-    "Excluded",
-    "InstallView",
-    "LeaseUntil",
-    "Notify",
-    "Persist",
-    "Record",
-    "SelfFence",
-    "Send",
-    "SendDirect",
-    "SendUdp",
-    "StandBy",
-    "TooOld",
-    "TryConnect",
-    "Warn",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class SendUdp:

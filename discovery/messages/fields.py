@@ -10,23 +10,6 @@ from ..features import FEATURE
 from ..member import KEY_BYTES, Member
 from ..transport.address import split_address
 
-__all__ = [
-    "ADDRESS_MAX",
-    "HOSTS_MAX",
-    "ID_BYTES_MAX",
-    "LABELS_MAX",
-    "TEXT_MAX",
-    "address_of",
-    "array_of",
-    "flag_of",
-    "key_of",
-    "node_id_of",
-    "number_of",
-    "pack_member",
-    "text_of",
-    "unpack_member",
-]
-
 ID_BYTES_MAX = 100
 """Maximum bytes in a node id. Several ids must fit into one datagram."""
 

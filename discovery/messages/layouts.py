@@ -19,8 +19,6 @@ from .fields import address_of, array_of, flag_of, key_of, node_id_of, number_of
 from .membership import Message
 from .sizes import pack
 
-__all__ = ["BALLOT", "LAYOUTS", "VIEW", "VOTE", "Field", "maybe"]
-
 
 @dataclass(frozen=True, slots=True)
 class Field[T]:

@@ -10,22 +10,6 @@ from ..partitions.handoff import Drained, DrainedSeen
 from .agreement import AgreementMessage
 from .claims import MemberClaim
 
-__all__ = [
-    "Ack",
-    "DatagramMessage",
-    "DialBack",
-    "DialBackSeen",
-    "DialledBack",
-    "Exchange",
-    "Gossip",
-    "MembershipPacket",
-    "Message",
-    "Ping",
-    "PingRequest",
-    "ProbeNack",
-    "WrongCluster",
-]
-
 
 @dataclass(frozen=True, slots=True)
 class Ping:

@@ -14,8 +14,6 @@ from typing import Any, Final, cast
 
 import msgpack
 
-__all__ = ["EXPANSION", "LEVELS", "SHORT", "SMALL", "check_msgpack", "is_too_deep", "most_levels"]
-
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
 EXPANSION: Final = 96

@@ -16,8 +16,6 @@ from ..features import HOSTING, PROVIDES, REACHES, ROW
 from ..member import Member, View, once_per_view
 from .fields import LABELS_MAX, TEXT_MAX, pack_member
 
-__all__ = ["FRAME_BYTES_MAX", "GROWTH_BYTES", "VIEW_BYTES_MAX", "checked_record", "pack", "record_bytes", "view_bytes"]
-
 FRAME_BYTES_MAX = 4 << 20
 """Maximum frame size, in all releases. A larger declared length closes the link before anything is allocated."""
 

@@ -29,8 +29,6 @@ from ..pace import MembershipPace
 from ..profile import Profile
 from .table import PARTITIONS, Place, Share
 
-__all__ = ["ON_EMPTY", "ON_VIEW", "Drained", "DrainedSeen", "Handoff", "HandoffEffect", "Open", "Shares", "Tell"]
-
 ON_VIEW = {
     (Place.REMOTE, True): Place.OPENING,
     (Place.REMOTE, False): Place.REMOTE,

@@ -21,8 +21,6 @@ the membership thread has seen it empty, it stays empty until its state changes.
 import enum
 from collections.abc import Iterator
 
-__all__ = ["PARTITIONS", "Place", "Share", "bits_of"]
-
 PARTITIONS = 1024
 """Number of slices of the hash ring; a power of two."""
 

@@ -24,8 +24,6 @@ from ..pace import MembershipPace
 from ..profile import Profile
 from ..transport.address import split_address
 
-__all__ = ["AddressFaults"]
-
 _ALONE_WINDOWS = 5
 """Discovery windows after which an unanswered address is reported, if no member is on another host."""
 

@@ -14,8 +14,6 @@ from dataclasses import dataclass
 from ..messages.effects import Dial, Effect
 from ..profile import Profile
 
-__all__ = ["Contacts"]
-
 _GROWTH = 1.5
 _ADDRESSES_MAX = 10_000
 """Maximum number of discovered addresses, since anyone on the network can announce one."""

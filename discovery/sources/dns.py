@@ -14,8 +14,6 @@ from ringcast.system import host_names
 from ..transport.address import join_address
 from .source import Announcement
 
-__all__ = ["Dns"]
-
 _INTERVAL = 5.0
 """Seconds between lookups. A lower value finds new nodes sooner and puts more load on the DNS server."""
 

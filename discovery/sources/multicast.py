@@ -45,7 +45,6 @@ if TYPE_CHECKING:
     from zeroconf import Zeroconf as Multicast
     from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZeroconf
 
-__all__ = ["SERVICE_TYPE", "Zeroconf", "address_in", "tag_in"]
 
 SERVICE_TYPE = "_ringcast._tcp.local."
 _ASK_LIMIT_MS = 3000

@@ -11,8 +11,6 @@ from collections.abc import Container
 from dataclasses import dataclass, field
 from ipaddress import IPv6Address, ip_address
 
-__all__ = ["OwnAddress"]
-
 _GRACE_SECONDS = 5.0
 """Seconds for which a proof must have lasted."""
 

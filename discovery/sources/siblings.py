@@ -22,8 +22,6 @@ from ..transport.address import ListenOn, is_loopback, join_address, split_addre
 from .multicast import Zeroconf
 from .source import Announcement, Source
 
-__all__ = ["Siblings", "with_siblings"]
-
 _NAME = re.compile(rb" @ringcast-([0-9a-f]{16})-[0-9a-f]{8}-([1-9][0-9]{0,4})$", re.MULTILINE)
 _FOUND_MAX = 256
 

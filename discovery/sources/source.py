@@ -12,8 +12,6 @@ from ringcast.security.redaction import shown_address
 
 from ..transport.address import join_address, split_address
 
-__all__ = ["Announcement", "Seeds", "Source"]
-
 
 @dataclass(frozen=True, slots=True)
 class Announcement:

@@ -7,8 +7,6 @@ from typing import Any
 
 from .source import Announcement, Source
 
-__all__ = ["DiscoverySources"]
-
 _TIMEOUT = 5.0
 """Timeout in seconds for a source's `start`, `announce` and `stop`."""
 

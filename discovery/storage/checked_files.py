@@ -6,8 +6,6 @@ from typing import cast
 
 import msgpack
 
-__all__ = ["pack_checked", "unpack_checked"]
-
 _DIGEST_BYTES = 16
 
 _pack = cast("Callable[[object], bytes]", msgpack.packb)  # pyright: ignore[reportUnknownMemberType]

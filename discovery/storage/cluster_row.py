@@ -14,25 +14,6 @@ from ..features import DECIDER, OTHER_HOSTS, REACHES, ROW, WITHOUT_STORE
 from ..member import Member, View, once_per_view
 from ..transport.address import join_address, split_address
 
-__all__ = [
-    "MARGIN",
-    "TIMEOUT",
-    "TIMEOUT_MAX",
-    "ClusterRowContents",
-    "Guest",
-    "Register",
-    "RowUse",
-    "alternatives_of",
-    "first_number",
-    "follows_row",
-    "guest_of",
-    "has_store",
-    "is_decided_by_store",
-    "is_storeless",
-    "timeout_of",
-]
-
-
 TIMEOUT, TIMEOUT_MAX = 5.0, 600.0
 """The default and the longest T: seconds for which a row must stay unchanged before another generation may take it."""
 

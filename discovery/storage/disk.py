@@ -14,8 +14,6 @@ from typing import Protocol
 from ringcast.system import files, locks
 from ringcast.system.forks import notify_after_fork
 
-__all__ = ["HANG_SECONDS", "NO_ANSWER", "Disk", "Folder", "replace_file"]
-
 HANG_SECONDS = 15.0
 """Seconds without a finished file after which a disk counts as hanging. The write itself is never abandoned."""
 
@@ -112,36 +110,28 @@ class Folder:
         return str(self._path)
 
     def read(self, path: str) -> bytes:
-        """See `Disk`."""
         return (self._path / path).read_bytes()
 
     def write(self, path: str, data: bytes) -> None:
-        """See `Disk`."""
         (self._path / path).write_bytes(data)
 
     def sync(self, path: str) -> None:
-        """See `Disk`."""
         with (self._path / path).open("rb+") as file:
             files.flush_to_disk(file.fileno())
 
     def rename(self, path: str, name: str) -> None:
-        """See `Disk`."""
         files.replace(self._path / path, self._path / name)
 
     def remove(self, path: str) -> None:
-        """See `Disk`."""
         (self._path / path).unlink()
 
     def sync_folder(self) -> None:
-        """See `Disk`."""
         files.flush_folder(self._path)
 
     def names(self) -> list[str]:
-        """See `Disk`."""
         return sorted(entry.name for entry in self._path.iterdir() if entry.is_file())
 
     def lock(self) -> None:
-        """See `Disk`."""
         lock = files.open_file(self._path / "lock")
         try:
             locks.lock(lock)
@@ -151,7 +141,6 @@ class Folder:
         self._lock = lock
 
     def unlock(self) -> None:
-        """See `Disk`."""
         if self._lock is not None:
             os.close(self._lock)
             self._lock = None

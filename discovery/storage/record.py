@@ -9,8 +9,6 @@ from ..messages.fields import array_of, number_of
 from ..messages.layouts import BALLOT, VIEW, VOTE, maybe
 from .checked_files import pack_checked, unpack_checked
 
-__all__ = ["decode_record", "encode_record"]
-
 _VERSION = 1
 
 

@@ -18,8 +18,6 @@ from ..messages.effects import Record, Send
 from .archive import Archive
 from .disk import HANG_SECONDS, NO_ANSWER
 
-__all__ = ["Recorder"]
-
 
 class Recorder:
     """Persists one voter's records, and holds messages back until their record is durable."""

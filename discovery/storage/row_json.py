@@ -17,8 +17,6 @@ from typing import Any
 from ..messages.fields import address_of, array_of, flag_of, number_of, text_of
 from .cluster_row import TIMEOUT_MAX, ClusterRowContents, Guest, first_number
 
-__all__ = ["counted_on", "decode_row", "encode_row"]
-
 _HIGHEST_MAX = (1 << 31) - (1 << 20)
 """Above this, view numbers start again at 1: an epoch has 31 bits for them."""
 

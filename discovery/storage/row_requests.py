@@ -18,8 +18,6 @@ from ..transport.own_time import timeout_of_own_time
 from .cluster_row import ClusterRowContents, Register
 from .row_json import counted_on, decode_row, encode_row
 
-__all__ = ["RowRequests", "count_on"]
-
 _TIMEOUT_SHARE = 0.4
 """The share of T after which a request is given up. Delays of this thread do not count."""
 

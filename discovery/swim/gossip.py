@@ -12,8 +12,6 @@ import math
 
 from ..messages.claims import MemberClaim
 
-__all__ = ["GossipQueue", "retransmit_limit", "wire_bytes"]
-
 
 def retransmit_limit(members: int, multiplier: int) -> int:
     """Return how many times a member sends each claim in a cluster of this size."""

@@ -8,8 +8,6 @@ References:
     Dadgar, Phillips, Currey. "Lifeguard". 2017, section 4.1.
 """
 
-__all__ = ["Health"]
-
 
 class Health:
     """A saturating counter from 0, which is healthy, to `limit - 1`."""

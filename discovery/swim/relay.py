@@ -13,8 +13,6 @@ from dataclasses import dataclass
 from ..messages.claims import MemberClaim
 from ..profile import Profile
 
-__all__ = ["Relays"]
-
 _NACK_SHARE = 0.8
 """Fraction of the probe timeout after which the nack is sent, early enough for the prober to count it."""
 

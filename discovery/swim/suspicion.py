@@ -11,8 +11,6 @@ import math
 
 from ..profile import Profile
 
-__all__ = ["Suspicion", "suspicion_timeout"]
-
 
 def suspicion_timeout(confirmations: int, members: int, profile: Profile) -> float:
     """Return how long a member may stay suspect before it is declared dead.

@@ -14,16 +14,6 @@ from ringcast._typed_text import unquoted
 from ringcast.errors import ConfigError
 from ringcast.security.redaction import shown_address
 
-__all__ = [
-    "ADDRESS_BYTES_MAX",
-    "ListenOn",
-    "host_and_port",
-    "is_loopback",
-    "is_wildcard",
-    "join_address",
-    "split_address",
-]
-
 ADDRESS_BYTES_MAX = 100
 """Maximum length of an address: several must fit into one datagram."""
 

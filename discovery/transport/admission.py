@@ -19,9 +19,6 @@ from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
 from dataclasses import dataclass
 
-__all__ = ["HOSTS_MAX", "STRANGERS_AT_ONCE", "Admission", "Pending", "Rates", "origin_of", "to_evict"]
-
-
 HOSTS_MAX = 4096
 """Maximum number of addresses with a token bucket of their own."""
 

@@ -13,8 +13,6 @@ from typing import Any
 
 from .address import split_address
 
-__all__ = ["Datagrams"]
-
 _RECEIVE_BYTES = 2048
 """Receive buffer size, larger than any valid datagram. A longer datagram is truncated and then rejected."""
 

@@ -16,8 +16,6 @@ from typing import Any
 from ..profile import Profile
 from .sockets import connected
 
-__all__ = ["DropoutRecovery"]
-
 _PROBES_PER_RENEWAL = 5
 """Probes in one renewal interval.
 

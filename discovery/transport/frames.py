@@ -4,8 +4,6 @@ Only received bytes are buffered; nothing is allocated for a declared length. A 
 as soon as its header arrives.
 """
 
-__all__ = ["HEAD_BYTES", "FrameTooLarge", "Frames", "framed"]
-
 HEAD_BYTES = 4
 
 

@@ -13,8 +13,6 @@ it, when the handshake has completed a step.
 import asyncio
 from collections.abc import Callable
 
-__all__ = ["HandshakeTimer"]
-
 TICKS = 6
 """The number of ticks in a limit, and so the number of loop iterations that a handshake gets at least."""
 

@@ -15,8 +15,6 @@ import struct
 
 from ringcast.system.sockets import tcp_info
 
-__all__ = ["GONE_AFTER", "AckMonitor", "tcp_info_of"]
-
 GONE_AFTER = 5.0
 """Seconds without an acknowledgement after which the peer counts as unreachable."""
 

@@ -5,8 +5,6 @@ each direction separately. Sealing a knock requires the cluster secret. A knock 
 and never triggers a UDP reply; the node only remembers its token for a while.
 """
 
-__all__ = ["TOKEN_BYTES", "Knocks", "knock", "knocker", "token_in"]
-
 TOKEN_BYTES = 16
 _MARK = b"\xc1knock"
 """Prefix of a knock. No message starts with it, because 0xc1 is not a valid msgpack type."""

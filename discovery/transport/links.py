@@ -23,8 +23,6 @@ from ..messages.claims import MemberClaim
 from .admission import to_evict
 from .link import Ending, MembershipLink
 
-__all__ = ["Links"]
-
 PENDING_MAX = 64
 """Maximum number of unauthenticated incoming connections.
 

@@ -17,8 +17,6 @@ from .address import split_address
 from .own_time import timeout_of_own_time
 from .sockets import connected, host_toward, is_out_of_sockets
 
-__all__ = ["ConnectOutcome", "accepts_connection", "reached_only_at", "reported_host", "shared_host", "try_connection"]
-
 _PROBE_TIMEOUT = 1.0
 
 _PROBES_MAX = 16

@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 
-__all__ = ["timeout_of_own_time"]
-
 _STEPS = 16
 """The number of parts in which the time is counted, and so the number of loop iterations that a block gets at least."""
 

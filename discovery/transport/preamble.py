@@ -6,8 +6,6 @@ handler can start TLS on the rest of the stream. The preamble is unauthenticated
 different channel fails (`security.channels`).
 """
 
-__all__ = ["PREAMBLE_BYTES", "channel_of", "preamble"]
-
 PREAMBLE_BYTES = 8
 _MAGIC = b"RCST\x01"
 

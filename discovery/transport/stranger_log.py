@@ -19,8 +19,6 @@ from ..window import is_about_releases
 from .address import is_loopback, split_address
 from .link import Ending, MembershipLink
 
-__all__ = ["StrangerLog"]
-
 _LOGGED_MAX = 100
 """The number of peers that are remembered as logged, and that are logged in a minute before they count as a flood."""
 

@@ -6,11 +6,14 @@ queried concurrently, each with its own timeout, so a hung member does not block
 
 import asyncio
 import contextlib
+import functools
 import ssl
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from typing import Any, cast
 from weakref import WeakValueDictionary
+
+import click
 
 from ringcast.errors import HandshakeRefused
 from ringcast.security.channels import CONTROL
@@ -21,7 +24,9 @@ from ringcast.security.trust import Trust, explained
 from ...discovery.transport.address import split_address
 from ...discovery.transport.preamble import preamble
 from ...discovery.window import THIS_RELEASE
+from .. import framework
 from ..clients.announcements import discover_local
+from ..logs.printable import on_one_line
 from ..node.control import framed, opened
 from ..node.host_lists import SHARES_HOSTS, with_own_hosts
 from ..reports.errors import NoAnswerError as NoAnswerError
@@ -29,7 +34,6 @@ from ..reports.errors import RefusedError
 from ..reports.shapes import MemberRow
 from ..reports.stalls import answer_within
 from ..transport.frames import HEAD
-from .same_database import require_same_database
 
 MAX_ANSWER = 64 << 20
 
@@ -215,7 +219,6 @@ class Inquiry:
         return self._roster
 
     async def request(self, member: Mapping[str, Any], what: str, details: Mapping[str, Any]) -> Answer:
-        """See `Cluster.request`."""
         return await self.ask(member["address"], what, member["id"], **details)
 
     async def _statuses(self, members: list[MemberRow]) -> list[Answer]:
@@ -291,3 +294,36 @@ class Inquiry:
         status = await self.ask(address, "status")
         require_same_database(status)
         return status
+
+
+def require_same_database(status: Mapping[str, Any]) -> None:
+    """Raise `NoAnswerError` if the settings of a discovered node name another database than those of this command.
+
+    That keeps a command of ``manage.py`` away from the nodes of another deployment on the same machine.
+
+    Staging and production may share an account, and thus the user's secret and the default cluster name. Their
+    databases tell them apart. The store's id would not, because a restored copy has the same.
+    """
+    own = framework.databases()
+    of_node: dict[str, str] = status.get("databases", {})
+    if not own or not of_node:
+        return
+    difference = f"uses the database {_describe(of_node)}, but these settings name {_describe(own)}"
+    shared_names = own.keys() & of_node.keys()
+    if not shared_names:
+        raise NoAnswerError(f"it was skipped, because it {difference}")
+    # One server can have several addresses, as behind PgBouncer, so another host proves nothing.
+    if all(own[name] != of_node[name] for name in shared_names):
+        _warn_once(
+            f"Warning: a node on this machine {difference}. The command is sent to it anyway. If it belongs to "
+            "another deployment, give each its own RINGCAST_CLUSTER."
+        )
+
+
+def _describe(databases: Mapping[str, str]) -> str:
+    return on_one_line(" and ".join(f"{name!r} at {server}" for name, server in databases.items()))
+
+
+@functools.cache
+def _warn_once(text: str) -> None:
+    click.echo(text, err=True)

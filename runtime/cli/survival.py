@@ -5,8 +5,6 @@ from dataclasses import dataclass
 
 from ..reports.decider import Decider, LossRow
 
-__all__ = ["Statement", "statements"]
-
 _SETTING = "RINGCAST_SPLIT_BRAIN=store"
 _WITHOUT_STORE = "RINGCAST_SPLIT_BRAIN=continue"
 

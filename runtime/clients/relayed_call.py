@@ -65,7 +65,6 @@ class RelayedCall(OutstandingCall):
 
     @property
     def is_told(self) -> bool:
-        """See `OutstandingCall.is_told`."""
         return not self.asked
 
     def set_result(self, result: Any) -> None:
@@ -113,7 +112,6 @@ class RelayedCall(OutstandingCall):
         return self.receipt
 
     def start_inline(self, cell: Cell, envelope: Envelope) -> bool:
-        """See `OutstandingCall.start_inline`."""
         return self.client.start_inline(self, cell, envelope)
 
     def reader(self) -> StreamConsumer:

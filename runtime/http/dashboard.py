@@ -10,15 +10,20 @@ Programs may use these routes. If the cluster does not answer, the status is 503
 """
 
 import asyncio
+import base64
 import contextlib
+import functools
+import hashlib
 import json
 import math
+import re
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from pathlib import Path
 from typing import Protocol
 
 from starlette.requests import Request
-from starlette.responses import Response, StreamingResponse
+from starlette.responses import HTMLResponse, Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import Receive, Scope, Send
 
@@ -26,7 +31,6 @@ from ringcast._timing.clock import monotonic
 
 from ..reports.errors import NoAnswerError, RefusedError
 from .access import DashboardAccess
-from .page import page
 
 EVERY = 2.0
 """Seconds between the overviews of an event stream."""
@@ -36,20 +40,46 @@ _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 Endpoint = Callable[[Request], Awaitable[Response]]
 
 
+# These patterns need to understand only the page's own files. They match literals in order to leave them unchanged.
+# A test checks that the script has no literal of another form.
+_NEEDLESS = {
+    "html": re.compile(
+        r"""
+        \n(?=</?(?:section|div|p|h2|form|main|meta|head|body)\b)
+        | </p>(?=\n</?(?:section|div|p|ul|form)\b)    # these tags end a paragraph
+        | (?<==)"(?P<literal>[\w-]+)"                 # a value of one word needs no quotes
+        """,
+        re.VERBOSE,
+    ),
+    "css": re.compile(
+        r"""(?P<literal>"[^"]*") | /\*.*?\*/ | ;\s*(?=}) | (?<=[{};:,>])\s+ | \s+(?=[{}>])""", re.VERBOSE
+    ),
+    "js": re.compile(
+        r"""
+        (?P<literal>
+            "[^"\n]*"
+            | `[^`]*`                                 # a template, which must not have another one inside it
+            | (?<=[=(?:>])[ ]?/(?![/*])[^/\n]+/       # a regular expression
+        )
+        | [ ]?//.* | /\*.*?\*/
+        | (?<=[,;:={}()\[\]?&|<>*])[ ] | [ ](?=[:={}()\[?&|<>*!"`])
+        | (?<!\w)\n | \n(?!\w) | [,;]\s*(?=})      # so each statement needs its semicolon
+        | ,\s*(?=\]) | \b(?P<const>const)\b
+        | [ ](?=[+-][ ]) | (?<=[ ][+-])[ ](?![+-])
+        """,
+        re.VERBOSE,
+    ),
+}
+
+
 class DocumentSource(Protocol):
     """Where the documents come from: a `ClusterObserver`, or a node's `LoopBridge`."""
 
-    async def overview(self) -> Mapping[str, object]:
-        """See `ClusterObserver.overview`."""
-        ...
+    async def overview(self) -> Mapping[str, object]: ...
 
-    async def why(self, name: str) -> Mapping[str, object]:
-        """See `ClusterObserver.why`."""
-        ...
+    async def why(self, name: str) -> Mapping[str, object]: ...
 
-    async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:
-        """See `ClusterObserver.runs`."""
-        ...
+    async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]: ...
 
 
 class _EventStream(StreamingResponse):
@@ -147,3 +177,34 @@ async def _events(overview: Callable[[], Awaitable[Mapping[str, object]]], secon
         text, status = await _document(overview())
         yield f"data: {text}\n\n" if status == 200 else f"event: unavailable\ndata: {text}\n\n"
         await asyncio.sleep(began + EVERY - monotonic())
+
+
+def page(status: int = 200) -> HTMLResponse:
+    """Join the markup, style and script into one page that may load nothing else.
+
+    The page holds no data, and asks for the token if its requests are refused.
+    """
+    html, policy = _assembled()
+    return HTMLResponse(html, status, {"Content-Security-Policy": policy, "Referrer-Policy": "no-referrer"})
+
+
+@functools.cache
+def _assembled() -> tuple[str, str]:
+    html = _source("html")
+    policy = ["default-src 'none'", "connect-src 'self'", "img-src data:"]
+    policy += ["base-uri 'none'", "form-action 'none'", "frame-ancestors 'none'"]
+    for tag, text in (("style", _source("css")), ("script", _source("js"))):
+        html = html.replace(f"<{tag}></{tag}>", f"<{tag}>{text}</{tag}>")
+        policy.append(f"{tag}-src 'sha256-{base64.b64encode(hashlib.sha256(text.encode()).digest()).decode()}'")
+    return html, "; ".join(policy)
+
+
+def _source(suffix: str) -> str:
+    """Return a file without the comments, spaces and quotes that a browser does not need."""
+    lines = Path(__file__).with_name(f"page.{suffix}").read_text("utf-8").splitlines(keepends=True)
+    text = "".join(line.lstrip(" ") for line in lines)
+    return _NEEDLESS[suffix].sub(_shortened, text)
+
+
+def _shortened(match: re.Match[str]) -> str:
+    return "let" if match.lastgroup == "const" else match["literal"] or ""

@@ -210,7 +210,6 @@ class DefaultStoreUse:
         return self._store.of_project()
 
     def __call__(self) -> Store:
-        """See `DefaultStore`."""
         return self._store(self._node) if self._project is None else self._project()
 
     async def admit(self, names: Collection[str]) -> None:
@@ -224,7 +223,6 @@ class DefaultStoreUse:
 
     @property
     def scope(self) -> str:
-        """See `ProjectStore.scope`."""
         return "" if self._project is None else self._project.scope
 
 

@@ -188,7 +188,6 @@ class NodeInstance:
 
     @property
     def is_ready(self) -> bool:
-        """See `Node.ready`."""
         is_serving = self.is_running and self.parts.gate.is_open and self.parts.store.failures.loss is None
         return is_serving and self.hosts_its_classes and not self.parts.store.why_unfit()
 
@@ -204,7 +203,6 @@ class NodeInstance:
 
     @property
     def was_drained(self) -> bool:
-        """See `Node.was_drained`."""
         return self._requests.was_told_to_leave
 
     # ---- starting and leaving --------------------------------------------------------------------
@@ -332,7 +330,6 @@ class NodeInstance:
             self.membership.declare_serving()
 
     async def serve_forever(self) -> None:
-        """See `Node.serve_forever`."""
         if self.state != "stopped":
             self._judge_default_store(is_serving=True)
             self._judge_checkpoint_folder(is_serving=True)
@@ -356,7 +353,6 @@ class NodeInstance:
             raise NodeStopped(what, certainty=NOT_SENT, node=self.id) from self._failure
 
     async def leave(self) -> None:
-        """See `Node.leave`."""
         if self.state == "inherited":  # the node belongs to the parent process, and keeps running there
             return
         if self._leaving is not None:  # the state may be "stopped" while cleanup is still running
@@ -467,7 +463,6 @@ class NodeInstance:
     # ---- what the application sees ---------------------------------------------------------------
 
     def events(self) -> AsyncIterator[Event]:
-        """See `Node.events`."""
         queue: asyncio.Queue[Event | None] = asyncio.Queue()
         self._events[queue] = None
         return self._events_in(queue)
@@ -480,7 +475,6 @@ class NodeInstance:
             yield event
 
     def stats(self) -> dict[str, int | float]:
-        """See `Node.stats`."""
         parts = self.parts
         return {
             **self._host.stats(),
@@ -579,7 +573,6 @@ class NodeInstance:
     # ---- forks -------------------------------------------------------------------------------
 
     def forked(self) -> None:
-        """See `Node.forked`."""
         # Take no lock here: the thread that held it does not exist in the child.
         if self.state in ("new", "stopped", "inherited"):
             return

@@ -17,8 +17,6 @@ from ..stores import Store
 from .options import Options
 from .store_option import store_option
 
-__all__ = ["renewed"]
-
 
 def renewed(options: Options, *, is_inherited: bool) -> Options:
     """Return a copy of `options` with a new identity and unstarted discovery sources.

@@ -28,8 +28,6 @@ from ..stores.registers import RowRegister
 from .options import Options
 from .store_option import refuse_shared_store
 
-__all__ = ["continue_after", "decider_feature", "open_row"]
-
 _LEASES = 2.5
 """The default `NodeConfig.takeover_after` in leases, where that is more than `TIMEOUT`."""
 

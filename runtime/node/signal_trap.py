@@ -15,8 +15,6 @@ from typing import Any
 from ringcast.system.forks import notify_after_fork
 from ringcast.system.signals import STOPPING
 
-__all__ = ["catching_stop_signal"]
-
 
 class _SignalTrap:
     """The signal handler that all nodes of a process share."""

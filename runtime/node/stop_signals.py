@@ -13,8 +13,6 @@ from types import FrameType
 
 from ringcast.system.signals import STOPPING
 
-__all__ = ["on_stop_signal"]
-
 GRACE = 5.0
 """Seconds that a start may go on after the signal. One that waits for nobody ends sooner, and the node then leaves."""
 

@@ -13,8 +13,6 @@ from ...discovery.features import DECIDER
 from ...discovery.member import View
 from ...discovery.storage.cluster_row import has_store, is_decided_by_store
 
-__all__ = ["Decider", "LossRow", "decider_of", "standing_of"]
-
 
 class LossRow(TypedDict):
     """The silent loss of a zone, a machine or a container, with the ids of its members."""

@@ -62,7 +62,6 @@ class ClusterObserver:
         return await self._overview()
 
     async def why(self, name: str) -> Why:
-        """See `explain`."""
         return await explain(self._cluster, name)
 
     async def runs(self, query: Mapping[str, str]) -> Mapping[str, object]:

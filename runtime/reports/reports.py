@@ -275,11 +275,9 @@ class Reports:
         return [{**_row_of(member), "hosts": []} for at, member in self._lost if now - at < LOST_SECONDS]
 
     async def roster(self) -> list[MemberRow]:
-        """See `Cluster.roster`."""
         return sorted(self.member_rows(), key=lambda member: member["id"] != self.host.node_id)
 
     async def request(self, member: MemberRow, what: str, details: Mapping[str, Any]) -> Any:
-        """See `Cluster.request`."""
         node = member["id"]
         limit = answer_within(PEER_TIMEOUT, self._trust, member["address"], node)
         try:

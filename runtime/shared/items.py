@@ -109,7 +109,6 @@ class StoredItems(Items):
 
     @property
     def head(self) -> dict[str, Any]:
-        """See `Items`."""
         return self._actor.state
 
     def stage(self, changes: tuple[tuple[str, bytes | None], ...]) -> None:
@@ -122,7 +121,6 @@ class StoredItems(Items):
         return found
 
     async def version(self) -> int | None:
-        """See `Items`."""
         versions = versions_of(self._store)
         return None if versions is None else await versions.of(self._row)
 
@@ -146,7 +144,6 @@ class MemoryItems(Items):
 
     @property
     def head(self) -> dict[str, Any]:
-        """See `Items`."""
         return self._head
 
     async def _find(self, keys: Sequence[str]) -> dict[str, bytes]:

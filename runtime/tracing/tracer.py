@@ -129,7 +129,6 @@ class Tracer:
         return CallSpan(opened.span, opened.context, get_current_span(opened.context).get_span_context())
 
     def context_for_process(self) -> Callable[[], object] | None:
-        """See `TracerPort.context_for_process`."""
         context = current_context()
         return partial(attach_field, encode(context)) if has_span(context) else None
 

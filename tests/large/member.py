@@ -22,7 +22,7 @@ from typing import Any
 
 import ringcast
 from ringcast import NOT_SENT, CallError, Node, Seeds, props, start, using
-from ringcast.discovery.lease_gate import boot_time
+from ringcast._timing.clock import boot_time
 from ringcast.discovery.messages.claims import MemberClaim, Status
 from ringcast.discovery.swim.swim import _Peer
 from ringcast.runtime.durable import poll

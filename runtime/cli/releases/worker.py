@@ -27,13 +27,14 @@ from ringcast.errors import ConfigError, HandshakeRefused, RingcastError
 from ringcast.logger import get_logger
 from ringcast.security.audit import audit
 
-from ....discovery.features import CODE, UNLIMITED
+from ....actors.actor import imported_types
+from ....actors.job_target import is_job_class, needs_job_workers
+from ....discovery.features import CODE, SERVES, UNLIMITED, listed_value
 from ....discovery.transport.address import ListenOn, join_address, split_address
 from ..inquiry import LimitedPeer, exchange
 from .archive import digest_of
 from .deploy_requests import DeployRequests
 from .folder import CodeFolder
-from .job_pause import JobPause
 from .release import CodeRelease, release_to_take
 from .restart_note import RestartNote
 
@@ -45,6 +46,7 @@ if TYPE_CHECKING:
     from ...node.node import Node
     from ...node.options import Options
     from ..lifeline import Predecessor
+
 
 Rehearse = Callable[[Mapping[str, Any], float | None], Awaitable[str]]
 """Takes an order and a time limit; see `rehearsal.rehearse`."""
@@ -390,3 +392,43 @@ def _from_port(listen: ListenOn, port: int) -> str | None:
     if port and listen.first_port == 0:
         return f"{join_address(listen.host, port)}-{min(port + SPARE_PORTS, 65535)}"
     return f"{join_address(listen.host, port)}-{listen.last_port}" if port in listen.ports[1:] else None
+
+
+class JobPause:
+    """Lets a worker's running jobs finish before it restarts, however long they take.
+
+    The node begins no further job meanwhile, and does everything else as usual. Other nodes take the jobs that wait.
+    Each host of an async job takes only its share of the slots, so the worker also stops hosting those that others can
+    run. It keeps the rest, so that they can still be enqueued.
+    """
+
+    def __init__(self, node: Node) -> None:
+        self._host = node._host
+        self._line = node._parts.workers.job_line
+
+    def pause(self) -> list[str]:
+        """Begin no further job, and return those that are `running`."""
+        self._line.pause()
+        return self.running()
+
+    def resume(self) -> None:
+        """Undo `pause`."""
+        self._line.resume()
+
+    def running(self) -> list[str]:
+        """Return the name and the id of each job whose attempt is under way."""
+        return sorted(f"{cell.actor_class.name} {cell.key}" for cell in self._host.job_attempts)
+
+    def classes_for_others(self) -> frozenset[str]:
+        """Return the classes that the node should not host now."""
+        if not self._line.is_paused:
+            return frozenset()
+        others = [
+            member
+            for member in self._host.members.values()
+            if member.id != self._host.node_id
+            and not member.leaving
+            and listed_value(member.features, SERVES) is not None  # A script may be gone in a moment.
+        ]
+        async_jobs = imported_types(lambda cls: is_job_class(cls) and not needs_job_workers(cls))
+        return frozenset(job.name for job in async_jobs if any(job.name in member.hosts for member in others))

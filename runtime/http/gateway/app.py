@@ -49,7 +49,6 @@ class GatewayApp:
         max_body: int,
         security: Mapping[str, Any] | None = None,
     ) -> None:
-        """See `ringcast.http.gateway`."""
         check_errors(errors)
         if type(max_body) is not int or max_body < 1:
             raise ConfigError(f"max_body={max_body!r}: it takes a number of bytes, at least 1")

@@ -36,15 +36,12 @@ class ClientBackend:
         self.responses = Counter[int]()
 
     def name(self) -> str:
-        """See `Backend.name`."""
         return f"client {self._client.name}"
 
     def max_values(self) -> int:
-        """See `Backend.max_values`."""
         return self._client._uplink.max_values
 
     def quota_of(self, user: str) -> TimeQuota:
-        """See `Backend.quota_of`."""
         return self._quotas.of(user)
 
     def can_serve(self, class_names: Collection[str]) -> bool:
@@ -52,11 +49,9 @@ class ClientBackend:
         return self._client.node is not None
 
     def count(self, status: int) -> None:
-        """See `Backend.count`."""
         self.responses[status] += 1
 
     async def call(self, invocation: Invocation) -> Any:
-        """See `Backend.call`."""
         if self._bytes >= IN_FLIGHT_BYTES:
             raise MailboxFull("the HTTP gateway has too many calls in progress: retry later", certainty=NOT_SENT)
         self._bytes += invocation.memory
@@ -102,7 +97,6 @@ class ClientBackend:
         return ref._caller, ref._caller.ask(ref, invocation.message, invocation.args, invocation.kwargs)
 
     def stream(self, invocation: Invocation) -> StreamReader:
-        """See `Backend.stream`."""
         reader: StreamReader = self._method(invocation)(*invocation.args, **invocation.kwargs)
         reader.open()  # which sets the limit
         if invocation.may_stay_quiet:

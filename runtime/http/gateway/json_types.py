@@ -3,17 +3,19 @@
 Pydantic builds the core schema of the hint. It is rewritten where pydantic has no setting for what the gateway needs:
 
 * Bytes are base64 in the standard alphabet, except in a pydantic model, which keeps its own settings.
-* The classes of `foreign_types` get a JSON form.
+* The types that the codec can send and pydantic does not know get a JSON form; see `foreign_type`.
 * A `Decimal` gets all digits of a JSON number; see `exact_numbers`.
 * A number does not take ``true`` or ``false``.
 * For a large body, each collection stops at its first wrong item.
 """
 
+import contextlib
 import dataclasses
+import sys
 from base64 import b64encode
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cache, cached_property, partial
-from typing import Any, Literal, NewType, cast
+from typing import Any, Literal, NamedTuple, NewType, cast, get_type_hints
 
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema
@@ -28,8 +30,8 @@ from pydantic_core import (
     to_json,
 )
 
+from ...codec.registered import Registration, registered
 from .exact_numbers import as_written, reading_numbers_of, with_long_numbers_as_text, with_written_numbers
-from .foreign_types import ForeignType, foreign_type
 
 Schema = dict[str, Any]
 Mode = Literal["validation", "serialization"]
@@ -273,3 +275,65 @@ def _writable(value: Any) -> Any:
     if dataclasses.is_dataclass(cls):
         return {field.name: _writable(getattr(value, field.name)) for field in dataclasses.fields(cls)}
     return value if (foreign := foreign_type(cls)) is None else _writable(foreign.dump(value))
+
+
+class ForeignType(NamedTuple):
+    """How one class is read from JSON and written to it.
+
+    Attributes:
+        load: Makes an instance from JSON text.
+        dump: Turns an instance into values that pydantic can write.
+        describe: Returns the JSON schema.
+    """
+
+    load: Callable[[bytes], Any]
+    dump: Callable[[Any], Any]
+    describe: Callable[[], dict[str, Any]]
+
+
+def foreign_type(cls: object) -> ForeignType | None:
+    """Return the JSON form of a registered class or a msgspec struct, or None for any other class."""
+    if not isinstance(cls, type):  # such as `typing.Sequence`
+        return None
+    if (registration := registered(cls)) is not None:
+        return _of_registration(registration)
+    msgspec: Any = sys.modules.get("msgspec")
+    if msgspec is not None and issubclass(cls, msgspec.Struct):
+        load = partial(msgspec.json.decode, type=cls)
+        return ForeignType(load, msgspec.to_builtins, lambda: _self_contained(msgspec.json.schema(cls)))
+    return None
+
+
+@cache
+def _of_registration(registration: Registration) -> ForeignType:
+    """Read and write what `dump` returns. If its type is known, `load` gets that type, as it does from the codec."""
+    dump = registration.dump
+    dumped = TypeAdapter[Any](Any)
+    with contextlib.suppress(TypeError, NameError, PydanticUserError):
+        dumped = TypeAdapter[Any](dump if isinstance(dump, type) else get_type_hints(dump).get("return", Any))
+
+    def load(text: bytes) -> Any:
+        if dumped.core_schema["type"] == "decimal" and not text.startswith(b'"'):
+            text = b'"%s"' % text  # Pydantic would read the number as a float.
+        return registration.load(dumped.validate_json(text))
+
+    return ForeignType(load, dump, lambda: _self_contained(dumped.json_schema()))
+
+
+def _self_contained(schema: dict[str, Any]) -> dict[str, Any]:
+    """Replace a schema's references by their definitions. A type that contains itself is left open there."""
+    named = schema.pop("$defs", {})
+
+    def inlined(part: Any, around: tuple[str, ...]) -> Any:
+        if isinstance(part, list):
+            return [inlined(one, around) for one in cast("Iterable[object]", part)]
+        if not isinstance(part, dict):
+            return part
+        fields = cast("dict[str, Any]", part)
+        if isinstance(reference := fields.get("$ref"), str):
+            name = reference.rpartition("/")[2]
+            return {"title": name} if name in around else inlined(named[name], (*around, name))
+        is_union = "anyOf" in fields or "oneOf" in fields  # its `discriminator` holds references too
+        return {name: inlined(one, around) for name, one in fields.items() if not is_union or name != "discriminator"}
+
+    return cast("dict[str, Any]", inlined(schema, ()))

@@ -99,7 +99,6 @@ class CachePart(Part, name="ringcast:Cache"):
             del self._memories[self._name]
 
     async def clear(self) -> bool:
-        """See `Part`."""
         self._clear()
         return True
 

@@ -80,7 +80,6 @@ class Part(Actor, ABC, name="ringcast:Part"):
         return found
 
     async def update(self, code: list[Any], text: str, key: Any, args: Any, kwargs: Any, limits: Any) -> Any:
-        """See `Dict.update`."""
         return await self.change("update", code, text, key, args, kwargs, limits)
 
     async def change(
@@ -217,7 +216,6 @@ class DictPart(Part, DurableActor[dict[str, Any]], name="ringcast:Dict"):
         self._stage(self._items, self._buffered() | changes)
 
     async def clear(self) -> bool:
-        """See `Part`."""
         await self._guard()
         page, after = await self._items.page("")
         if keys := [*self.state["buffer"], *(key for key, _ in page)]:

@@ -8,10 +8,5 @@ reader's place is only a prefix and a number, so no message that is lost, late o
 * A *feed* is one node's view of one list, which all of its readers there share: the list's extent, and recent items.
 * A *check* reads the extent from the actor's row. Checks make up for lost announcements, and notice deletions.
 
-The files:
-
-* `rules` decides what a feed believes, and what a reader gets next. It does no I/O. Start here.
-* `announcements` sends announcements from the actor's node. `durable.collections.list_changes` finds the changes.
-* `feeds` keeps a node's feeds up to date, and `extents` does their checks.
-* `inbox` is the reader that the application holds.
+Start with `rules`. The changes that are announced come from `durable.collections.list_changes`.
 """

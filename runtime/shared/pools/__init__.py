@@ -5,5 +5,5 @@ The `supervisor` starts the actors, and lists them in a *roster*. No call passes
 
 The roster lists the actors that exist, and not all of them can answer. An actor that is still `starting` *returns* the
 calls that wait for it, and they go to another. The `service` holds one node's state for both sides.
-`waiting_tells` moves the tells, which cannot be returned, and `last_tells` has a leaving node wait for them.
+`waiting_tells` moves the tells, which cannot be returned.
 """

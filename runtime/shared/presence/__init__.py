@@ -11,7 +11,5 @@ a *roll call*, a new owner asks every member to report its entries and watches. 
 Changes are merged wherever they wait: for the owner, for a watching member, and for a reader. So a slow or unreachable
 party costs memory for each entry, and not for each change.
 
-* `messages` has the requests, the notices and the limits.
-* `owner_rules` and `member_rules` are the two state machines. `roster` is a member's copy of a name, with its readers.
-* `service` connects them to a node, and `handles` has what the application holds.
+Start with `owner_rules` and `member_rules`, the two state machines.
 """

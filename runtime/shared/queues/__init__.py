@@ -21,11 +21,5 @@ Terms:
 * An item that has used up its tries is *dead-lettered*: it is kept as a *failed* item, to be retried or dropped.
 * An item is *isolated* if it may have crashed the nodes that held it. A node runs only one such item at a time.
 
-Modules, in reading order:
-
-* `ledger` has the protocol and the rules that queues and logs share. `queue_ledger` and `log_ledger` add their own.
-* `ledger_owner` has the actors that run a ledger.
-* `ledger_session` has the sessions, and `pending_puts` chooses the puts of each request.
-* `handles` and `kept_topics` implement the public `Queue` and `Topic` on top of sessions.
-* `inventory` knows the length of each queue for reports, and `operator` serves the command ``ringcast queue``.
+Start with `ledger`, which has the protocol. Then read `ledger_owner` and `ledger_session`, its two sides.
 """

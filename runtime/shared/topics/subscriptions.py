@@ -230,7 +230,6 @@ class Subscriptions:
     async def subscribe(
         self, topic: Topic[Any], method: Callable[..., Any], buffer: int, when_full: WhenFull, cursor: str | None
     ) -> None:
-        """See `Context.subscribe`."""
         cell = self._cell
         name = self._checked("subscribe", topic, method)
         assert name is not None
@@ -265,7 +264,6 @@ class Subscriptions:
             await self._supervision.always_on.change(cell, adding=[_IN_ON_START])
 
     async def unsubscribe(self, topic: Topic[Any], method: Callable[..., Any] | None) -> None:
-        """See `Context.unsubscribe`."""
         name = self._checked("unsubscribe", topic, method)
         for subscription in self._running(topic.name, name):
             subscription.cancel()  # after a rollback, the restored reminder resumes it

@@ -1,7 +1,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ringcast.discovery.transport.replay_window import WINDOW_SIZE, ReplayWindow
+from ringcast.discovery.transport.seal import WINDOW_SIZE, ReplayWindow
 
 
 def accept(window: ReplayWindow, number: int) -> bool:

@@ -5,8 +5,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ringcast.discovery.transport import seal as module
-from ringcast.discovery.transport.replay_window import WINDOW_SIZE
-from ringcast.discovery.transport.seal import OVERHEAD_BYTES_MAX, START_RANDOM_BYTES, Seal, Unopened, start_of
+from ringcast.discovery.transport.seal import (
+    OVERHEAD_BYTES_MAX,
+    START_RANDOM_BYTES,
+    WINDOW_SIZE,
+    Seal,
+    Unopened,
+    start_of,
+)
 
 OLD = (b"old!", bytes(range(32)))
 NEW = (b"new!", bytes(range(32, 64)))

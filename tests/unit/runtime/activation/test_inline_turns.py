@@ -13,8 +13,8 @@ from typing import Any
 import pytest
 
 from ringcast import Actor, CallCycle, WrongArguments, submit, tell
+from ringcast._timing.clock import boot_time
 from ringcast.actors.turn import current_turn
-from ringcast.discovery.lease_gate import boot_time
 from ringcast.runtime.activation.tasks.runner import TurnRunner
 from tests.unit.runtime.leases import no_lease
 from tests.unit.runtime.places import Place, eventually

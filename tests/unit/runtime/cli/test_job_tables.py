@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringcast.runtime.cli.job_tables import show_jobs
+from ringcast.runtime.cli.status import show_jobs
 from ringcast.runtime.reports.run_queues import present_queues_in
 
 

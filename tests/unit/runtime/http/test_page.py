@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from ringcast.runtime.http import page
+from ringcast.runtime.http import dashboard
 
 
 def unknown_literals(script: str) -> list[str]:
     """Return the signs of literals that the patterns miss, or of which they match only a part."""
-    pattern = page._NEEDLESS["js"]
+    pattern = dashboard._NEEDLESS["js"]
     literals = [match["literal"] for match in pattern.finditer(script) if match["literal"]]
     cut_templates = [text for text in literals if text.startswith("`") and text.count("{") != text.count("}")]
     cut_at_escapes = [text for text in literals if text[-2] == "\\"]
@@ -20,7 +20,7 @@ def unknown_literals(script: str) -> list[str]:
 
 
 def test_the_script_has_only_literals_that_stay_unchanged() -> None:
-    assert unknown_literals(Path(page.__file__).with_name("page.js").read_text("utf-8")) == []
+    assert unknown_literals(Path(dashboard.__file__).with_name("page.js").read_text("utf-8")) == []
 
 
 @pytest.mark.parametrize("script", ["f('a, b')", "f(`a ${g(`b, c`)}`)", r'f("a\", b\"")', "return /a, b/;"])

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 
 from ringcast import Actor
-from ringcast.runtime.node import cpu_limit
-from ringcast.runtime.node.cpu_limit import CpuLimit
+from ringcast.runtime.node import watchdog
+from ringcast.runtime.node.watchdog import CpuLimit
 from ringcast.runtime.stores.postgresql.store import PostgreSQLStore
 from ringcast.system.hardware import cpu_quota
 from ringcast.testing import cluster, simulated
@@ -51,7 +51,7 @@ VERSION_2 = {
 def test_the_last_minute_of_the_lowest_limit_counts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, files: dict[str, str], group: str
 ) -> None:
-    monkeypatch.setattr(cpu_limit, "cpu_quota", lambda: cpu_quota(tmp_path))
+    monkeypatch.setattr(watchdog, "cpu_quota", lambda: cpu_quota(tmp_path))
     write(tmp_path, files)
     stat = tmp_path / "sys/fs/cgroup" / group / "cpu.stat"
     limit = CpuLimit()

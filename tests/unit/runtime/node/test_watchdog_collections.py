@@ -13,8 +13,7 @@ from structlog.testing import capture_logs
 from ringcast import Node, NodeConfig
 from ringcast.interpreter.memory import FullCollections
 from ringcast.runtime.node import watchdog
-from ringcast.runtime.node.cpu_limit import CpuLimit
-from ringcast.runtime.node.watchdog import BEAT, Watchdog
+from ringcast.runtime.node.watchdog import BEAT, CpuLimit, Watchdog
 
 COLLECTION = "the whole process stood still, most likely for a full garbage collection"
 

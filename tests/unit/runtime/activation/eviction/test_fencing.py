@@ -10,8 +10,8 @@ from unittest.mock import Mock
 import pytest
 
 from ringcast import MAYBE_EXECUTED, NOT_SENT, Actor, Local, Node, Unreachable, props, submit, tell
+from ringcast._timing.clock import boot_time
 from ringcast.actors.verbs import watching
-from ringcast.discovery.lease_gate import boot_time
 from tests.unit.runtime.leases import no_lease
 from tests.unit.runtime.places import Place, eventually, gates, new_cluster, raised
 

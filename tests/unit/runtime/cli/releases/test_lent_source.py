@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from ringcast import DurableActor, Node, StoreError
-from ringcast.runtime.cli.releases.lent_source import LentSource
+from ringcast.runtime.cli.releases.store_check import LentSource
 from ringcast.runtime.node import store_pages
 from ringcast.runtime.stores.transfer import Table
 

@@ -17,8 +17,7 @@ from ringcast.runtime.shared.locks.locks import Fences
 from ringcast.runtime.shared.owner import shard_of
 from ringcast.runtime.shared.shared import Shared
 from ringcast.runtime.shared.topics import endpoint as topic_endpoint
-from ringcast.runtime.shared.topics.hub import Hub
-from ringcast.runtime.shared.topics.topics import LiveTopic, Topics
+from ringcast.runtime.shared.topics.topics import Hub, LiveTopic, Topics
 from ringcast.runtime.stores import MemoryStore
 from ringcast.security.credential import issue
 from ringcast.security.private import write_private
