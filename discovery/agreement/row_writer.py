@@ -21,7 +21,7 @@ References:
 """
 
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from ..member import Member, View, once_per_view
 from ..profile import Profile
@@ -48,30 +48,22 @@ _CLASSES_MAX = 64
 """The most digests of classes in a row."""
 
 
+@dataclass(eq=False)
 class ClusterRowWriter:
     """Builds one node's next request for the cluster's row, from the row that it has last seen."""
 
-    def __init__(
-        self,
-        timeout: float,
-        profile: Profile,
-        founding: Founding,
-        watch: RowWatch,
-        schedule: RowSchedule,
-        backoff: TakeoverBackoff,
-        now: float,
-    ) -> None:
-        """Start with the process, at `now`. `timeout` is this node's T in seconds."""
-        self._timeout = timeout
-        self._profile = profile
-        self._founding = founding
-        self._watch = watch
-        self._schedule = schedule
-        self._backoff = backoff
-        self._started_at = now
-        self._founding_postponed_until = float("-inf")
-        self._proposed: View | None = None
-        """The last view that this voter could not accept, because the row was not ready for it."""
+    _timeout: float
+    """This node's T in seconds."""
+    _profile: Profile
+    _founding: Founding
+    _watch: RowWatch
+    _schedule: RowSchedule
+    _backoff: TakeoverBackoff
+    _started_at: float
+    """When the process has started."""
+    _founding_postponed_until: float = float("-inf")
+    _proposed: View | None = None
+    """The last view that this voter could not accept, because the row was not ready for it."""
 
     def next_request(
         self, state: GenerationState | Joiner, new_generation: Callable[[int, float], str], now: float

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from collections.abc import Callable, Coroutine, Sequence
+from dataclasses import dataclass, field
 from typing import Any
 
 from .source import Announcement, Source
@@ -11,37 +12,21 @@ _TIMEOUT = 5.0
 """Timeout in seconds for a source's `start`, `announce` and `stop`."""
 
 
+@dataclass(eq=False)
 class DiscoverySources:
-    """All discovery sources of one node. A failing source is logged, and the others keep running.
+    """All discovery sources of one node. A failing source is logged, and the others keep running."""
 
-    Attributes:
-        named: The addresses reported so far by explicit sources, such as `Seeds`.
-    """
-
-    def __init__(
-        self,
-        sources: Sequence[Source],
-        spawn: Callable[[Coroutine[Any, Any, None]], object],
-        log: Any,
-        on_found: Callable[[str], None],
-        on_gone: Callable[[str], None],
-    ) -> None:
-        """Store the sources without starting them.
-
-        Args:
-            sources: The sources to run.
-            spawn: Starts tasks and owns them.
-            log: The logger for warnings.
-            on_found: Called with each discovered address.
-            on_gone: Called with each withdrawn address that is not in `named`.
-        """
-        self.named: set[str] = set()
-        self._sources = sources
-        self._spawn = spawn
-        self._log = log
-        self._on_found = on_found
-        self._on_gone = on_gone
-        self._started: list[Source] = []
+    _sources: Sequence[Source]
+    _spawn: Callable[[Coroutine[Any, Any, None]], object]
+    """Starts tasks and owns them."""
+    _log: Any
+    _on_found: Callable[[str], None]
+    """Called with each discovered address."""
+    _on_gone: Callable[[str], None]
+    """Called with each withdrawn address that is not in `named`."""
+    named: set[str] = field(default_factory=set[str])
+    """The addresses reported so far by explicit sources, such as `Seeds`."""
+    _started: list[Source] = field(default_factory=list[Source])
 
     async def start(self, announcement: Announcement) -> None:
         """Start the sources in order."""

@@ -12,6 +12,7 @@ network.
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterable
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..messages.effects import Record, Send
@@ -19,38 +20,26 @@ from .archive import Archive
 from .disk import HANG_SECONDS, NO_ANSWER
 
 
+@dataclass(eq=False)
 class Recorder:
     """Persists one voter's records, and holds messages back until their record is durable."""
 
-    def __init__(
-        self,
-        archive: Archive,
-        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
-        on_written: Callable[[Iterable[Send]], None],
-        on_failed: Callable[[Record | None, OSError], None],
-        written: Record | None = None,
-    ) -> None:
-        """Create an idle recorder.
-
-        Args:
-            archive: The storage for the record.
-            spawn: Starts tasks and owns them. A failed task stops the node.
-            on_written: Called after a write, with the messages that waited for it.
-            on_failed: Called after a failed write, with the last record written and the error.
-            written: The record that is currently on disk.
-        """
-        self.fault: str | None = None
-        """Why the last write has failed, or that the current one hangs; None while the disk works."""
-        self.on_hang: Callable[[], None] = lambda: None
-        """Called when a write has taken `HANG_SECONDS`."""
-        self._archive = archive
-        self._spawn = spawn
-        self._on_written = on_written
-        self._on_failed = on_failed
-        self._written = written
-        self._record: Record | None = None
-        self._waiting: list[Send] = []
-        self._is_writing = False
+    _archive: Archive
+    _spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    """Starts tasks and owns them. A failed task stops the node."""
+    _on_written: Callable[[Iterable[Send]], None]
+    """Called after a write, with the messages that waited for it."""
+    _on_failed: Callable[[Record | None, OSError], None]
+    """Called after a failed write, with the last record written and the error."""
+    _written: Record | None = None
+    """The record that is currently on disk."""
+    fault: str | None = None
+    """Why the last write has failed, or that the current one hangs; None while the disk works."""
+    on_hang: Callable[[], None] = lambda: None
+    """Called when a write has taken `HANG_SECONDS`."""
+    _record: Record | None = None
+    _waiting: list[Send] = field(default_factory=list[Send])
+    _is_writing: bool = False
 
     def write(self, record: Record, then: Iterable[Send]) -> None:
         """Queue the record and the messages that wait for it. It replaces a record whose write has not started."""

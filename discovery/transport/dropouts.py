@@ -11,6 +11,7 @@ renewals have been on time for a whole lease.
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..profile import Profile
@@ -23,33 +24,22 @@ After a dropout as long as a lease, this node may have only `Profile.settle` lef
 """
 
 
+@dataclass(eq=False)
 class DropoutRecovery:
     """The probes of one node."""
 
-    def __init__(
-        self,
-        profile: Profile,
-        spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]],
-        is_overdue: Callable[[], bool],
-        resend: Callable[[str, bytes], None],
-    ) -> None:
-        """Start without probes.
-
-        Args:
-            profile: Gives the lease and the renewal interval.
-            spawn: Starts tasks and owns them.
-            is_overdue: Returns whether this node's renewals are overdue.
-            resend: Sends a frame to an address over a new connection.
-        """
-        self._profile = profile
-        self._spawn = spawn
-        self._is_overdue = is_overdue
-        self._resend = resend
-        self._renewals: dict[str, bytes] = {}
-        """The latest renewal for each address that is being probed."""
-        self._slow_voters: set[str] = set()
-        """The addresses whose path has worked although the renewals were overdue."""
-        self._last_overdue_at = float("-inf")
+    _profile: Profile
+    _spawn: Callable[[Coroutine[Any, Any, None]], asyncio.Task[None]]
+    """Starts tasks and owns them."""
+    _is_overdue: Callable[[], bool]
+    """Returns whether this node's renewals are overdue."""
+    _resend: Callable[[str, bytes], None]
+    """Sends a frame to an address over a new connection."""
+    _renewals: dict[str, bytes] = field(default_factory=dict[str, bytes])
+    """The latest renewal for each address that is being probed."""
+    _slow_voters: set[str] = field(default_factory=set[str])
+    """The addresses whose path has worked although the renewals were overdue."""
+    _last_overdue_at: float = float("-inf")
 
     def on_renewal_sent(self, address: str, frame: bytes) -> None:
         """Begin to probe a voter if the renewals before this one are overdue, unless it is known to be slow."""

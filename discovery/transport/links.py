@@ -41,9 +41,10 @@ half-open and already have a replacement.
 
 
 class Links:
-    """All links of one node. Implements `LinkOwner`.
+    """All links of one node.
 
     Attributes:
+        raw: The socket transports to abort at shutdown. Each link adds its own.
         broken: Number of links closed because of invalid framing.
         crowded_out: Number of links evicted because too many were pending.
     """
@@ -255,7 +256,7 @@ class Links:
             self._no_dials.set()
 
     def ended(self, link: MembershipLink, ending: Ending, error: Exception | None) -> None:
-        """Remove an ended link and call the matching callback."""
+        """Remove an ended link and call the matching callback. Each link calls this once."""
         for kept in (self._links, self._pending, self._dialling):
             kept.pop(link, None)
         for address in (link.dialled, link.peer):

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
 from typing import Any
 
 from ringcast._error_phrases import WRONG_CLOCK
@@ -23,33 +24,18 @@ _LOGGED_MAX = 100
 """The number of peers that are remembered as logged, and that are logged in a minute before they count as a flood."""
 
 
+@dataclass(eq=False)
 class StrangerLog:
     """Counts and logs the peers that this node cannot join, or that cannot join this node."""
 
-    def __init__(
-        self,
-        trust: Trust,
-        named: Collection[str],
-        counts: Counter[str],
-        log: Any,
-        on_refusal: Callable[[HandshakeRefused | ConfigError], None],
-    ) -> None:
-        """Start with no peer logged.
-
-        Args:
-            trust: This node's identity and accepted peers.
-            named: A live collection of the explicitly configured addresses.
-            counts: The counters to increment.
-            log: The logger for warnings.
-            on_refusal: Called with the error when a configured address cannot be joined, or a member excludes this
-                node.
-        """
-        self._trust = trust
-        self._named = named
-        self._counts = counts
-        self._log = log
-        self._on_refusal = on_refusal
-        self._logged: dict[str, None] = {}
+    _trust: Trust
+    _named: Collection[str]
+    """A live collection of the explicitly configured addresses."""
+    _counts: Counter[str]
+    _log: Any
+    _on_refusal: Callable[[HandshakeRefused | ConfigError], None]
+    """Called with the error when a configured address cannot be joined, or a member excludes this node."""
+    _logged: dict[str, None] = field(default_factory=dict[str, None])
 
     def ended(self, link: MembershipLink, ending: Ending) -> None:
         """Report a connection that ended before its first valid message."""

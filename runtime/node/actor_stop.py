@@ -1,14 +1,11 @@
 """Stops one actor as `Node.stop` does, for `ringcast stop`. Any member can, but only the actor's own can force it."""
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from ...actors.ref import is_spawned
+from ..activation.cell import Cell
 from ..reports.names import parse_actor
-
-if TYPE_CHECKING:
-    from ..activation.cell import Cell
-    from ..reports.reports import Reports
+from ..reports.reports import Reports
 
 POLL = 0.02
 

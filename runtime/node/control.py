@@ -11,23 +11,20 @@ other invalid request gets ``{"error": text}``.
 import asyncio
 import contextlib
 import socket
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 import msgpack
 
 from ringcast.errors import HandshakeRefused, RingcastError
 from ringcast.security.channels import CONTROL
+from ringcast.security.identity import Identity
 from ringcast.security.streams import accepted
+from ringcast.security.trust import Trust
 
 from ...discovery.messages.msgpack_check import check_msgpack
+from ..config import NodeConfig
 from ..transport.frames import HEAD
-
-if TYPE_CHECKING:
-    from ringcast.security.identity import Identity
-    from ringcast.security.trust import Trust
-
-    from ..config import NodeConfig
-    from .node_requests import NodeRequests
+from .node_requests import NodeRequests
 
 MAX_REQUEST: Final = 64 * 1024
 MAX_DEPTH: Final = 16

@@ -7,15 +7,12 @@ import contextlib
 import os
 import shlex
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError
 
 from ...discovery.storage.disk import replace_file
 from ..stores.address import StoreKind, file_of, kind_of
-
-if TYPE_CHECKING:
-    from .options import Options
+from .options import Options
 
 _RECORD = "lent-file"
 """The file in the data_dir that has the path."""

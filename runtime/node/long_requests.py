@@ -7,12 +7,11 @@ command asks for the ``outcome`` of its token. So a lost answer neither stops th
 import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast.errors import RingcastError
 
-if TYPE_CHECKING:
-    from ..activation.host import Host
+from ..activation.host import Host
 
 ANSWER_WITHIN = 0.5
 """Seconds that one exchange waits for the work."""

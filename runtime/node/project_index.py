@@ -20,15 +20,12 @@ import sqlite3
 import uuid
 from collections.abc import Generator, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ringcast.errors import NOT_SENT, StoreError
 from ringcast.security.generated_secrets import identities_of, project_around
 
 from ..durable.rows.row_owners import ProjectClaims
-
-if TYPE_CHECKING:
-    from .default_store import ProjectPlace
+from .default_store import ProjectPlace
 
 _TABLES = (
     "CREATE TABLE IF NOT EXISTS project (file TEXT PRIMARY KEY, folder BLOB NOT NULL)",

@@ -16,15 +16,12 @@ import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ringcast.security.generated_secrets import Project, user_secret
 
 from ..durable.access.file_locks import InUseError, Slot, take_slot, users_of
 from ..durable.access.store_user import AROUND, BY_NAME, NOBODY, StoreUser
-
-if TYPE_CHECKING:
-    from .options import Options
+from .options import Options
 
 
 def join_project(options: Options, is_alive: Callable[[], bool]) -> tuple[Options, list[Slot]]:

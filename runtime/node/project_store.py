@@ -17,7 +17,6 @@ project's folder, which would be committed, copied with the checkout, and delete
 import contextlib
 from collections.abc import Collection
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError, StoreError
 from ringcast.logger import get_logger
@@ -31,10 +30,8 @@ from ..durable.rows.row_owners import ProjectClaims, owner_of_row
 from ..stores import Store
 from ..stores.sqlite.store import SQLiteStore
 from ..stores.sqlite.transfer import SQLiteReader
+from .default_store import ProjectPlace
 from .project_index import ProjectIndex
-
-if TYPE_CHECKING:
-    from .default_store import ProjectPlace
 
 
 class ProjectStore:

@@ -1,13 +1,11 @@
 """Carries out and audits an operator's requests to change a batch of runs, to pause a queue or to start a job."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ringcast.security.audit import audit, audited
+from ringcast.security.identity import Identity
 
-if TYPE_CHECKING:
-    from ringcast.security.identity import Identity
-
-    from ..reports.reports import Reports
+from ..reports.reports import Reports
 
 REPAIRS: Final = {
     "change runs": "runs changed",

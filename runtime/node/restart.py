@@ -5,19 +5,16 @@ to the new activation.
 """
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from ringcast.errors import RingcastError
 
+from ...actors.actor import Actor
 from ...actors.ref import display
+from ..activation.cell import Cell
 from ..durable.durable_cell import DurableCell
 from ..reports.names import parse_actor
+from ..reports.reports import Reports
 from ..reports.rows import failure
-
-if TYPE_CHECKING:
-    from ...actors.actor import Actor
-    from ..activation.cell import Cell
-    from ..reports.reports import Reports
 
 WAIT = 1.0
 """Seconds that a request waits for the outcome; less than the command's default timeout."""

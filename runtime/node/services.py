@@ -9,16 +9,13 @@ Durable state is a service too, but is not in the list: it hears of a view in th
 
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
-from typing import TYPE_CHECKING
 
+from ...discovery.member import View
+from ..clients.listener import ClientListener
 from ..flow.service import Service
-
-if TYPE_CHECKING:
-    from ...discovery.member import View
-    from ..clients.listener import ClientListener
-    from ..shared.shared import Shared
-    from ..tasks.service import TaskService
-    from ..workers.service import WorkerService
+from ..shared.shared import Shared
+from ..tasks.service import TaskService
+from ..workers.service import WorkerService
 
 
 def services(

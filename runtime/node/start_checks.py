@@ -7,7 +7,6 @@ which have other variables, and never start that node.
 import os
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from ringcast.errors import ConfigError
 from ringcast.security.secret import REMOVED_BY_PARENT, was_removed_by_parent
@@ -18,9 +17,7 @@ from ...discovery.sources.multicast import Zeroconf
 from ...discovery.sources.source import Seeds, Source
 from ...discovery.transport.address import is_loopback, split_address
 from ..devices.gpus import require_visible
-
-if TYPE_CHECKING:
-    from .options import Options
+from .options import Options
 
 
 def check_start(options: Options) -> None:

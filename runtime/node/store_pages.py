@@ -7,16 +7,13 @@ the pages are a msgpack stream of each batch's table and records, and an empty p
 import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
-from typing import TYPE_CHECKING
 
 from ringcast.errors import RingcastError
 
+from ..activation.host import Host
 from ..stores.address import file_of
 from ..stores.sqlite.transfer import SQLiteReader
 from ..stores.transfer import pack
-
-if TYPE_CHECKING:
-    from ..activation.host import Host
 
 PAGE_BYTES = 1 << 20
 

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.interpreter.awaiting import futures_behind, instance_suspended_in, suspended_at
 
+from ..activation.cell import Cell
 from ..activation.tasks.runner import resumed
 from ..links.calls import OutstandingCall
 from ..routing.node_calls import SYSTEM
@@ -14,9 +15,6 @@ from ..tasks.api import _Submission
 from ..tasks.results import Results
 from .shapes import Activity, Awaited
 from .wording import clipped
-
-if TYPE_CHECKING:
-    from ..activation.cell import Cell
 
 LISTED_MAX = 10
 VISITED_MAX = 1000

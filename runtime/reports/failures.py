@@ -4,14 +4,11 @@ import itertools
 import shlex
 from collections import Counter
 from collections.abc import Iterable
-from typing import TYPE_CHECKING
 
 from ..durable.workflows.history.selector import AT_START
+from ..durable.workflows.lifecycle.failed_runs import FailureCause, RunFailure
 from .shapes import FailedJobsRow, FailureRow, NodeReport
 from .wording import clipped
-
-if TYPE_CHECKING:
-    from ..durable.workflows.lifecycle.failed_runs import FailureCause, RunFailure
 
 
 class FailureGroup(FailureRow):

@@ -2,12 +2,15 @@
 
 import re
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...actors.job_target import JOB_HANDLER, KEYED_PREFIX
 from ...actors.messages import concurrency_of
 from ...discovery.features import JOB_PROCESSES
 from ..activation.placement.class_names import stored_name
+from ..activation.placement.hosted_classes import HostedClass, HostedClasses
+from ..durable.rows.reminder_table import Reminder
+from ..durable.workflows.run_queue.ended_jobs import RecentJobs
 from ..jobs.definition import defined_jobs
 from ..jobs.job_actor import job_of
 from ..workers.jobs.job_line import device_of
@@ -18,11 +21,6 @@ from .shapes import (
     ScheduleRow,
 )
 from .wording import clipped, duration
-
-if TYPE_CHECKING:
-    from ..activation.placement.hosted_classes import HostedClass, HostedClasses
-    from ..durable.rows.reminder_table import Reminder
-    from ..durable.workflows.run_queue.ended_jobs import RecentJobs
 
 _JOB_ID = re.compile(rf"'({KEYED_PREFIX})?[0-9a-f]{{32}}'\]")
 """The end of an actor's name whose key is the id of a job."""

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import StoreError
@@ -18,12 +18,10 @@ from ..jobs.ledger.keys import JobList
 from ..jobs.ledger.records import JobRecord
 from ..jobs.listing import JobListing, ids_of
 from ..jobs.oversight import stuck_row
+from ..jobs.service import JobService
 from .job_rows import slots_of
 from .shapes import FailedJobsRow, FailureRow, LostNodeJobRow, RunQueueRow, WaitingJobsRow
 from .wording import clipped
-
-if TYPE_CHECKING:
-    from ..jobs.service import JobService
 
 STORE_SECONDS = 0.4
 """Seconds for which a report waits for the store. After that it uses what the earlier ones have read."""

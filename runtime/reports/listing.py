@@ -1,21 +1,19 @@
 """Filters, sorts and counts the actors of one node, for `ringcast actors`."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ringcast._timing.clock import monotonic
 
+from ..activation.cell import Cell
+from ..activation.placement.hosted_classes import HostedClasses
+from ..supervision.supervision import Supervision
 from . import rows
 from .census import Largest
 from .names import is_named
 from .reports import MAX_LISTED
 from .shapes import ActorRow
 from .walk import Slices
-
-if TYPE_CHECKING:
-    from ..activation.cell import Cell
-    from ..activation.placement.hosted_classes import HostedClasses
-    from ..supervision.supervision import Supervision
 
 STATES: Final = ("active", "starting", "restarting", "failing", "ending", "waiting")
 

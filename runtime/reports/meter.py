@@ -6,21 +6,19 @@ import random
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 
 from ...actors.actor import ActorType, imported_types
+from ...actors.messages import Message
+from ..activation.cell import Cell
+from ..activation.host import Host
+from ..activation.placement.hosted_classes import HostedClass
 from ..activation.turns.timed import LoopClock, TimedTurn
 from .sampling import Estimate, Probe, Samples
 from .shapes import BusyActor
 from .wording import clipped
-
-if TYPE_CHECKING:
-    from ...actors.messages import Message
-    from ..activation.cell import Cell
-    from ..activation.host import Host
-    from ..activation.placement.hosted_classes import HostedClass
 
 LINGER = 65.0
 """Seconds of measuring after the last request. It exceeds Prometheus' default scrape interval of one minute."""

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from statistics import fmean
-from typing import TYPE_CHECKING, NamedTuple, TypedDict
+from typing import NamedTuple, TypedDict
 
 from ...discovery.partitions.groups import owners_of
 from ...discovery.partitions.table import PARTITIONS
@@ -23,10 +23,6 @@ from .rates import SPAN_LEAST, Load
 from .shapes import BusyActor, MemberRow, NodeReport
 from .usage import cluster_usage
 from .wording import counted, percent
-
-if TYPE_CHECKING:
-    from .shapes import MemberRow, NodeReport
-
 
 TURNS_LEAST = 1000
 """Fewer observed turns than this are too little to plan by."""

@@ -10,20 +10,18 @@ import contextlib
 import json
 import socket
 from collections.abc import AsyncIterator, Callable
-from typing import TYPE_CHECKING, Final, TypedDict
+from typing import Final, TypedDict
 
 from ringcast.errors import HandshakeRefused
 from ringcast.security.audit import audit_refusal
 from ringcast.security.channels import WATCHDOG
 from ringcast.security.streams import accepted, dialled
+from ringcast.security.trust import Trust
 
 from ...discovery.transport.address import split_address
 from ...discovery.transport.preamble import preamble
 from .errors import BlockedError, NoAnswerError
 from .validation import validator
-
-if TYPE_CHECKING:
-    from ringcast.security.trust import Trust
 
 CONNECTIONS_MAX: Final = 4
 LIMIT: Final = 2.0

@@ -2,14 +2,12 @@
 
 import hashlib
 import math
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 from ...actors.keys import plain_key
 from ...discovery.partitions.ring import check_key
+from .shared import Shared
 from .shared_format import SharedFormat
-
-if TYPE_CHECKING:
-    from .shared import Shared
 
 KEY_MAX = 400
 """Characters above which a key is stored as a digest."""

@@ -11,12 +11,14 @@ import contextvars
 import math
 import zlib
 from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar, cast
+from typing import Any, ClassVar, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, CallError, NodeStopped, RingcastError
 
 from ...actors.actor import Actor, actor_type
+from ...actors.ref import ActorRef
+from ...discovery.member import Member, View
 from ..activation.context.activation_context import cell_of
 from ..flow.wakeup import Signal
 from ..routing.node_calls import TryAgain
@@ -24,11 +26,6 @@ from ..transport import rpc
 from .catalog import built_in_class
 from .roll_call import MemberState, Rules
 from .shared import Shared, SharedObjectService, shared_of
-
-if TYPE_CHECKING:
-    from ...actors.ref import ActorRef
-    from ...discovery.member import Member, View
-
 
 SHARDS = 16
 """The number of owners for each kind of object. All members must agree on it."""

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from opentelemetry.context import Context
 from opentelemetry.trace import (
@@ -19,14 +19,12 @@ from opentelemetry.trace import (
 from ringcast.errors import CallError, RingcastError
 from ringcast.version import __version__
 
+from ...actors.messages import Message
 from ...actors.ref import is_spawned
 from ...discovery.partitions.groups import BUILT_IN
 from ...discovery.transport.address import split_address
+from ..activation.placement.hosted_classes import HostedClasses
 from .propagation import attach, detach
-
-if TYPE_CHECKING:
-    from ...actors.messages import Message
-    from ..activation.placement.hosted_classes import HostedClasses
 
 _OPERATIONS = {SpanKind.PRODUCER: "send", SpanKind.CONSUMER: "process"}
 

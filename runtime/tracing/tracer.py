@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from weakref import WeakKeyDictionary
 
 from opentelemetry.context import Context
@@ -17,22 +17,20 @@ from opentelemetry.trace import INVALID_SPAN, Span, SpanContext, SpanKind, get_c
 from ringcast._timing.clock import monotonic
 
 from ...actors.actor import Actor
+from ...actors.messages import Message
 from ...actors.turn import running_turn
+from ..activation.cell import Cell
 from ..activation.messages.delivery import DeliveryAttempt
+from ..activation.messages.envelope import Envelope, ReplyTarget
+from ..activation.placement.hosted_classes import HostedClasses
+from ..activation.tracer import TracedStep
 from ..activation.turns.carry import MARK
+from ..activation.turns.handlers import Invoke
 from ..links.sealed_calls import SealedReplies
 from ..logs.trace_ids import trace_ids
+from ..routing.streams import StreamReader
 from .propagation import attach, attach_field, chain_name, current_context, decode, detach, encode, has_span, is_sampled
 from .spans import OpenSpan, Spans, is_traced
-
-if TYPE_CHECKING:
-    from ...actors.messages import Message
-    from ..activation.cell import Cell
-    from ..activation.messages.envelope import Envelope, ReplyTarget
-    from ..activation.placement.hosted_classes import HostedClasses
-    from ..activation.tracer import TracedStep
-    from ..activation.turns.handlers import Invoke
-    from ..routing.streams import StreamReader
 
 
 @dataclass(slots=True, eq=False)

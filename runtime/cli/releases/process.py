@@ -10,13 +10,14 @@ import sys
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ringcast.errors import ConfigError
 from ringcast.system.exits import ending_after, flush_files, limit_exit
 
+from ...node.node import Node
 from ...stores.address import StoreKind, file_of, kind_of
 from ..environment import original_environment
 from ..lifeline import Lifeline
@@ -27,9 +28,6 @@ from .archive import ReleaseArchive
 from .folder import CodeFolder
 from .rehearsal import carry_out, reason_of, rehearse, require_classes, require_compiling
 from .worker import CodeWorker
-
-if TYPE_CHECKING:
-    from ...node.node import Node
 
 THREADS_TIMEOUT = 5.0
 """Seconds for which the application's threads may delay the end of a process whose node has left."""

@@ -18,7 +18,7 @@ import tempfile
 import warnings
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 import click
 
@@ -26,11 +26,9 @@ from ringcast.errors import ConfigError, RingcastError
 from ringcast.security.private import is_dry_run
 
 from ....actors.actor import imported_types
+from ...node.node import Node
 from ...reports.wording import listed
-
-if TYPE_CHECKING:
-    from ...node.node import Node
-    from .archive import ReleaseArchive
+from .archive import ReleaseArchive
 
 OUTPUT_SHOWN = 1000
 """The most bytes that are reported of what a subprocess has printed before it died."""

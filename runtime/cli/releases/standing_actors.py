@@ -7,14 +7,12 @@ name, so they are counted by class. Some never do, because the release has dropp
 import asyncio
 from collections import Counter
 from collections.abc import Collection
-from typing import TYPE_CHECKING, TypedDict
+from typing import TypedDict
 
 from ....discovery.partitions.groups import BUILT_IN
+from ...activation.cell import Cell
+from ...activation.host import Host
 from ...supervision.spawn_state import spawn_state_of
-
-if TYPE_CHECKING:
-    from ...activation.cell import Cell
-    from ...activation.host import Host
 
 CELLS_PER_SLICE = 2000
 

@@ -4,27 +4,23 @@ import contextlib
 import io
 import os
 from collections.abc import AsyncGenerator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import msgpack
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
+from ringcast.security.trust import Trust
 
 from ....actors.actor import imported_type
 from ...check.report import CheckReport
 from ...check.sources import source_of
 from ...node.default_store import DefaultStore
+from ...node.node import Node
 from ...run import run_on_new_loop
-from ...stores.transfer import Batch, StoreNeverOpened, Table
+from ...stores.transfer import Batch, StoreNeverOpened, Table, TransferSource
 from ..check import PATIENCE, check_source, failing_check, print_report
 from ..inquiry import Inquiry, NoAnswerError
 from ..long_requests import BUSY_TIMEOUT
-
-if TYPE_CHECKING:
-    from ringcast.security.trust import Trust
-
-    from ...node.node import Node
-    from ...stores.transfer import TransferSource
 
 
 def check_store(

@@ -20,33 +20,29 @@ import contextlib
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import ConfigError, HandshakeRefused, RingcastError
 from ringcast.logger import get_logger
 from ringcast.security.audit import audit
+from ringcast.security.identity import Identity
 
 from ....actors.actor import imported_types
 from ....actors.job_target import is_job_class, needs_job_workers
 from ....discovery.features import CODE, SERVES, UNLIMITED, listed_value
+from ....discovery.member import Member
+from ....discovery.sources.source import Announcement
 from ....discovery.transport.address import ListenOn, join_address, split_address
+from ...node.node import Node
+from ...node.options import Options
 from ..inquiry import LimitedPeer, exchange
+from ..lifeline import Predecessor
 from .archive import digest_of
 from .deploy_requests import DeployRequests
 from .folder import CodeFolder
 from .release import CodeRelease, release_to_take
 from .restart_note import RestartNote
-
-if TYPE_CHECKING:
-    from ringcast.security.identity import Identity
-
-    from ....discovery.member import Member
-    from ....discovery.sources.source import Announcement
-    from ...node.node import Node
-    from ...node.options import Options
-    from ..lifeline import Predecessor
-
 
 Rehearse = Callable[[Mapping[str, Any], float | None], Awaitable[str]]
 """Takes an order and a time limit; see `rehearsal.rehearse`."""

@@ -4,24 +4,21 @@ A caller that misses a key gets a *token*, without which it cannot store what it
 the token, so a value that was computed before an invalidation is not stored after it.
 """
 
+import asyncio
 import itertools
 import math
 from collections import defaultdict
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 
+from ....actors.context import Timer
+from ....discovery.member import View
 from ...activation.context.activation_context import cell_of
 from ...flow.wakeup import Signal
 from ..shared import Shared, SharedObjectService, shared_of
 from .lru import Lru
 from .parts import PARTS, Part
-
-if TYPE_CHECKING:
-    import asyncio
-
-    from ....actors.context import Timer
-    from ....discovery.member import View
 
 SWEEP = 60.0
 """Minimum seconds between a part's searches for expired values."""

@@ -9,11 +9,12 @@ import contextlib
 from collections import Counter
 from collections.abc import Collection, Sequence
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import RingcastError, StoreError
 
+from ....discovery.member import View
 from ...durable.rows.row_items import Extent
 from ...flow.wakeup import Signal
 from ..shared import Shared, SharedObjectService
@@ -21,9 +22,6 @@ from ..topics.topics import LiveInbox, LiveTopic
 from .announcements import ListAnnouncement, topic_of_list
 from .extents import ExtentReader, ListAddress
 from .rules import CACHE_ITEMS, ListCopy, ListCursor, ListPlace
-
-if TYPE_CHECKING:
-    from ....discovery.member import View
 
 CHECK_INTERVAL = 25.0
 """Seconds between the regular checks. It is below `TRUST_AFTER_CHECK`, so that live readers do not wait for them."""

@@ -8,7 +8,7 @@ import asyncio
 import math
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, StoreError
@@ -16,14 +16,11 @@ from ringcast.errors import CallError, ConfigError, LockLost, RingcastError, Sto
 from ....actors.durable import DurableActor
 from ....actors.turn import BetweenSteps, running_turn
 from ....discovery.features import SHARED, WITH_STORE
-from ....discovery.member import first_view_number, founded_at
+from ....discovery.member import View, first_view_number, founded_at
 from ...flow.wakeup import Signal
 from ..owner import RETRY, OwnedService, Owner, OwnerLink, shard_of
 from ..shared import Shared
 from .lock_rules import LockRules, LockState, Ticket
-
-if TYPE_CHECKING:
-    from ....discovery.member import View
 
 WAKE_CHECK = 0.1
 """Seconds between checks of the lease while a place is held. Timers stand still in sleep, and the lease does not."""

@@ -6,23 +6,20 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar, Token
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast.errors import NOT_SENT, NodeStopped, StoreError
 
+from ....actors.keys import ActorKey
 from ....actors.queues import FailedItem, Queue
 from ....actors.supervision import Backoff
 from ....actors.turn import running_turn
 from ...durable.rows.value_format import checked_count
 from ..handle import Handle, checked_seconds, key_text
+from ..shared import Shared
 from .ledger_owner import LedgerOwner, MemoryQueueOwner, QueueOwner
 from .ledger_session import LedgerSession, ReceivedGrant, ServeState, Sessions, cancel_grant_request, session_of
 from .queue_ledger import QueueItemEntry, is_isolated
-
-if TYPE_CHECKING:
-    from ....actors.keys import ActorKey
-    from ..shared import Shared
-
 
 AT_ONCE_MAX = 1_000_000
 """The most concurrent handlers of one `serve`. Each is a task from the start, so this many take gigabytes."""

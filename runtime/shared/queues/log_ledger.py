@@ -17,12 +17,10 @@ a message which a subscriber still holds. A subscriber without a cursor keeps it
 import math
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from ..items import Items
 from .ledger import BATCH_BYTES, ConsumerGroup, FailedTry, Grant, Ledger, decode, encode
-
-if TYPE_CHECKING:
-    from ..items import Items
 
 _MESSAGE_PREFIX = "m"
 _CURSOR_PREFIX = "c"

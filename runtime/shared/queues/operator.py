@@ -9,14 +9,12 @@ All but the first name the ``queue``, and whether it is ``durable``. Any member 
 """
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ....actors.shared import checked_name
 from ...durable.rows.json_forms import plain
+from ..shared import Shared
 from .handles import QueueHandle, failed_item_id
-
-if TYPE_CHECKING:
-    from ..shared import Shared
 
 SHOWN_MAX = 100_000
 """Characters of an item's JSON above which only its beginning is shown, as text."""

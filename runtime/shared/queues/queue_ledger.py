@@ -26,13 +26,11 @@ import math
 from bisect import bisect_left, insort
 from collections.abc import Collection
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
+from ..items import Items
 from .inventory import COUNTS_KEY, Counts
 from .ledger import POSTPONED, ConsumerGroup, FailedTry, Grant, Ledger, decode, encode
-
-if TYPE_CHECKING:
-    from ..items import Items
 
 ID_KEEP = 86_400.0
 """Seconds for which a deduplication id is remembered."""
