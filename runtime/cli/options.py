@@ -24,6 +24,7 @@ from ...discovery.sources.source import Seeds, Source
 from ...discovery.transport.address import split_address
 from ..logs.printable import as_json, on_lines
 from ..logs.setup import set_up_logs
+from ..reports.names import parse_actor
 from .inquiry import Inquiry, NoAnswerError
 
 Option = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -262,6 +263,14 @@ def checked_addresses(context: click.Context, option: click.Parameter, values: t
     return addresses
 
 
+def checked_actor(context: click.Context, argument: click.Parameter, words: tuple[str, ...]) -> str:
+    """Return the name of an actor, which may be typed as several words (a click callback)."""
+    name = " ".join(words)
+    with raised_as(click.UsageError, ValueError):
+        parse_actor(name)
+    return name
+
+
 def cluster_option(what: str, default: str | None = "default") -> Option:
     """Return ``--cluster`` with this help text."""
     return click.option(
@@ -291,6 +300,7 @@ NODE: Option = click.option(
     callback=checked_address,
     help="Connect through this node.  [default: discover a node on this machine]",
 )
+ACTOR: Option = click.argument("name", metavar="ACTOR", nargs=-1, required=True, callback=checked_actor)
 CLUSTER = cluster_option("Name of the cluster.")
 SECRET: Option = click.option(
     "--secret",

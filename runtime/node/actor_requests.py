@@ -125,7 +125,7 @@ class ActorRequests:
         return await self._restarts.outcome(request["actor"])
 
     async def _stop(self, request: dict[str, Any], recorded: Audit) -> dict[str, Any]:
-        from .actor_stop import stop_actor
+        from .restart import stop_actor
 
         is_forced = bool(request.get("force"))
         with recorded(actor=request["actor"], force=is_forced):

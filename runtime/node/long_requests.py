@@ -27,6 +27,7 @@ OnProgress = Callable[[int], None]
 @dataclass(slots=True)
 class _Work:
     outcome: asyncio.Future[Answer | Exception]
+    task: asyncio.Task[None] | None = None
     done: int = 0
 
     def advance(self, count: int) -> None:
@@ -41,20 +42,30 @@ class LongRequests:
         self._by_token: dict[str, _Work] = {}
 
     async def begin(self, token: str, carry_out: Callable[[OnProgress], Awaitable[Answer]]) -> Answer:
-        """Start the work for a token, and answer as `outcome` does."""
+        """Start the work for a token unless that is known, and answer as `outcome` does."""
         if token not in self._by_token:
-            self._by_token[token] = _Work(self._host.loop.create_future())
-            self._host.background(self._run(token, carry_out))
+            self.start(token, carry_out)
         return await self.outcome(token)
 
-    async def _run(self, token: str, carry_out: Callable[[OnProgress], Awaitable[Answer]]) -> None:
-        work = self._by_token[token]
+    def start(self, token: str, carry_out: Callable[[OnProgress], Awaitable[Answer]]) -> None:
+        """Start the work for a token. It takes over from earlier work for that token, which is cancelled."""
+        earlier = self._by_token.get(token)
+        if earlier is not None and earlier.task is not None:
+            earlier.task.cancel()
+        work = self._by_token[token] = _Work(self._host.loop.create_future())
+        work.task = self._host.background(self._run(token, work, carry_out))
+
+    async def _run(self, token: str, work: _Work, carry_out: Callable[[OnProgress], Awaitable[Answer]]) -> None:
         try:
             work.outcome.set_result(await carry_out(work.advance))
         except Exception as error:  # It is for the operator, and no failure of the node.
             work.outcome.set_result(error)
         finally:
-            self._host.loop.call_later(KEPT, self._by_token.pop, token)
+            self._host.loop.call_later(KEPT, self._forget, token, work)
+
+    def _forget(self, token: str, work: _Work) -> None:
+        if self._by_token.get(token) is work:
+            del self._by_token[token]
 
     async def outcome(self, token: str) -> Answer:
         """Return the answer of a token's work or raise its error, or else say how much of it is ``done``."""

@@ -1,6 +1,6 @@
-"""Restarts one actor on its node, for `ringcast restart`.
+"""Restarts or stops one actor, for `ringcast restart` and `ringcast stop`.
 
-The restart is no failure: it does not count towards a supervisor's limit, and restarts no sibling. Waiting messages go
+A restart is no failure: it does not count towards a supervisor's limit, and restarts no sibling. Waiting messages go
 to the new activation.
 """
 
@@ -9,17 +9,15 @@ import asyncio
 from ringcast.errors import RingcastError
 
 from ...actors.actor import Actor
-from ...actors.ref import display
+from ...actors.ref import display, is_spawned
 from ..activation.cell import Cell
 from ..durable.durable_cell import DurableCell
 from ..reports.names import parse_actor
 from ..reports.reports import Reports
 from ..reports.rows import failure
+from .long_requests import Answer, LongRequests
 
-WAIT = 1.0
-"""Seconds that a request waits for the outcome; less than the command's default timeout."""
 POLL = 0.02
-OUTCOMES_KEPT = 100
 
 
 class Restarts:
@@ -30,8 +28,8 @@ class Restarts:
         self._reports = reports
         self._supervision = reports.supervision
         self._host = reports.host
-        self._latest: dict[str, asyncio.Task[None]] = {}
-        self._failures: dict[str, str] = {}
+        self._requests = LongRequests(self._host)
+        """Their tokens are the actors' names, so a new restart takes over from an unfinished one."""
 
     def begin(self, name: str, *, is_forced: bool) -> None:
         """Begin to restart the actor of this name. If `is_forced`, its running turns are cancelled at once.
@@ -48,40 +46,28 @@ class Restarts:
                 "it has stopped or moved; see `ringcast why`"
             )
 
-        oldest = list(self._latest)[:-OUTCOMES_KEPT]
-        outdated = [other for other in oldest if self._latest[other].done()]
-        for forgotten in [name, *outdated]:
-            self._failures.pop(forgotten, None)
-            task = self._latest.pop(forgotten, None)
-            if task is not None:
-                task.cancel()  # the new restart takes over
-
-        self._latest[name] = self._host.background(self._restart(name, cell))
+        self._requests.start(name, lambda _: self._restart(cell))
         if is_forced:
             self._host.loop.call_soon(self._cancel_turns, cell, cell.epoch)  # after the restart's first step
 
     async def outcome(self, name: str) -> dict[str, object]:
         """Wait a moment for a restart. Say whether it is ``done``, and give the ``failure`` if the actor is not up."""
-        task = self._latest[name]
-        await asyncio.wait([task], timeout=WAIT)
+        answer = await self._requests.outcome(name)
+        return {"done": not answer.get("is_pending"), "failure": answer.get("failure")}
 
-        is_done = task.done() and not task.cancelled()
-        if is_done:
-            task.result()  # raises its error, if it has one
-        return {"done": is_done, "failure": self._failures.get(name)}
-
-    async def _restart(self, name: str, old: Cell) -> None:
+    async def _restart(self, old: Cell) -> Answer:
         was_always_on = old.is_always_on
         cell = await (self._keyed(old) if old.spawn_state is None else self._spawned(old))
         actor = None if cell is None else await _wait_until_started(cell)
 
         if cell is None or not cell.is_registered:
-            self._failures[name] = "it has ended or moved meanwhile"
-        elif actor is None:
-            self._failures[name] = failure(cell)["why"]
-        elif isinstance(cell, DurableCell) and was_always_on and not cell.is_always_on:
+            return {"failure": "it has ended or moved meanwhile"}
+        if actor is None:
+            return {"failure": failure(cell)["why"]}
+        if isinstance(cell, DurableCell) and was_always_on and not cell.is_always_on:
             # Stopping it has ended `keep_running`. The setting is stored, which needs a turn.
             await cell.maintenance.run(actor.context.keep_running)
+        return {}
 
     async def _keyed(self, cell: Cell) -> Cell | None:
         """Stop a keyed actor and activate it again. Return its new cell, if that is on this node."""
@@ -128,3 +114,31 @@ async def _wait_until_started(cell: Cell) -> Actor | None:
             return cell.actor
         await asyncio.sleep(POLL)
     return None
+
+
+async def stop_actor(reports: Reports, name: str, *, is_forced: bool) -> None:
+    """Stop the actor of this full name as `Node.stop` does, and wait until it has ended.
+
+    Any member can do that. If `is_forced`, and this is the actor's own node, its turns are cancelled.
+    """
+    class_name, (key, *_) = parse_actor(name)
+    supervision = reports.supervision
+    # This node may never have heard of the class of an actor that waits for a node.
+    actor_class = reports.host.classes.by_name.get(class_name)
+    cell = None if actor_class is None else actor_class.cells.get(key)
+    forcing = reports.host.background(_force_stop(cell)) if is_forced and cell is not None else None
+    try:
+        if is_spawned(key):
+            await supervision.stop(supervision.spawner.make_untyped_ref(class_name, key))
+        else:
+            await supervision.stopper.deactivate(reports.actor_class(class_name).name, key)
+    finally:
+        if forcing is not None:
+            forcing.cancel()
+
+
+async def _force_stop(cell: Cell) -> None:
+    """Cancel an actor's turns once the stop has reached it. Before that, it would begin its next message."""
+    while not cell.life.is_ending or cell.is_saving:  # noqa: ASYNC110  the cell has no event for this
+        await asyncio.sleep(POLL)
+    cell.host.cancel_overdue_turns(cell)

@@ -20,7 +20,7 @@ from ringcast import (
     props,
     submit,
 )
-from ringcast.runtime.node import restart
+from ringcast.runtime.node import long_requests
 from tests.unit.runtime.cli.beside_nodes import invoke
 from tests.unit.runtime.places import Place, eventually, gates, raised
 
@@ -96,7 +96,7 @@ async def test_an_actor_that_keeps_running_goes_on_doing_so(here: Place) -> None
 
 
 async def test_a_stuck_turn_is_cancelled_only_by_force(here: Place, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restart, "WAIT", 0.05)
+    monkeypatch.setattr(long_requests, "ANSWER_WITHIN", 0.05)
     here.node._parts.supervision.stop_timeout = 600
     tab = here.node.ref(Tab, "a")
     stuck, behind = submit(tab.add, "stuck"), submit(tab.add, "tea")
