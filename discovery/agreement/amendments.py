@@ -3,6 +3,8 @@
 Sending each view whole to all members would take the square of the cluster's size. An *amendment* has only the records
 that have changed, and a hash of the resulting view. A member installs the view only if the hash matches, so an
 amendment cannot give it another view than the decided one. Otherwise it fetches the whole view.
+
+Rejected: differences in ballots, which reach only seven voters, and which those store and return whole.
 """
 
 from collections.abc import Iterator

@@ -16,6 +16,13 @@ broken paths, so that one bad machine does not push out all the others. Then one
 Only one member is chosen at a time, because its removal may mend other paths.
 
 The removal is an ordinary view change, which waits for the member's lease. `EntryCheck` then keeps the node out.
+
+The voters choose, because only they see all reports: if each pair decided alone, an old machine with a bad firewall
+would push out every younger one.
+
+Rejected: relaying calls and hand-off reports through a third member. It would hide the fault, and give each call a
+second route with its own order and its own uncertain outcomes. Probing all pairs all the time, whose traffic grows with
+the square of the cluster.
 """
 
 import enum

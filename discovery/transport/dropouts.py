@@ -7,6 +7,9 @@ While renewals are overdue, this node *probes* each voter: it opens bare TCP con
 is accepted. If that is the very first, the path works and the voter is merely slow. Its link is then kept, because a
 TLS handshake would only add to its load. Accepting probes does too, so it gets no more of them until this node's
 renewals have been on time for a whole lease.
+
+Rejected: ``TCP_RTO_MAX_MS``, which needs Linux 6.15. A longer grace period, because programs switch devices off at
+`LeaseLost`.
 """
 
 import asyncio

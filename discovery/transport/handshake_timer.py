@@ -8,6 +8,9 @@ is, a tick uses up only its own length. On a loop that is not late, this is the 
 
 Received bytes never extend the limit, so a peer gains nothing by sending slowly. Only the owner of the timer extends
 it, when the handshake has completed a step.
+
+Rejected: more time for connections from members' addresses, which unauthenticated peers on the same machine would get
+too.
 """
 
 import asyncio

@@ -16,6 +16,8 @@ When the peer sends ``close_notify``, the tunnel replies, discards later data, a
 
 The caller enforces all other timeouts by aborting the socket transport.
 
+Rejected: choosing the channel by ALPN alone, without a preamble. That puts every handshake on the membership thread.
+
 References:
     RFC 8446, "TLS 1.3", section 6.1: closure alerts.
 """
