@@ -13,7 +13,6 @@ the two apart, so `RowMarks` records which of them has used it first, and the ro
 import contextlib
 import inspect
 import sys
-import uuid
 from collections.abc import Iterator
 from enum import Enum
 from itertools import islice, product
@@ -21,7 +20,8 @@ from typing import Any, cast
 
 from ..actors.keys import plain_key
 from ..runtime.durable.rows.row_names import row_id
-from ..runtime.stores import Claim, Outcome, Reply, Store, Write
+from ..runtime.stores import Outcome, Store
+from ..runtime.stores.own_rows import claim_own_row, write_own_row
 
 FORMER_MAX = 8
 """The most former names that are tried for one key."""
@@ -34,7 +34,6 @@ AS_MEMBER = b"member"
 
 _MARK_CLASS = "ringcast:key"
 _MARK_REPLY_KEY = "mark"
-_NEVER_EXPIRES = 4_000_000_000.0  # a Unix time in 2096
 
 
 def mark_row(row: str) -> str:
@@ -65,12 +64,9 @@ class RowMarks:
             if stored_mark is not None:
                 return stored_mark
 
-            claimed = await self._store.claim(Claim(name, uuid.uuid4().hex, 0, self._node))
-            assert claimed is not None, "each claim is of a generation of its own"
+            claimed = await claim_own_row(self._store, name, self._node)
             first_mark = claimed.payload or mark  # Another node may have written one since the read.
-            reply = Reply(_MARK_REPLY_KEY, first_mark, _NEVER_EXPIRES)
-            write = Write(name, claimed.ver, uuid.uuid4().bytes, 1, first_mark, None, (reply,))
-            result = await self._store.write(write)
+            result = await write_own_row(self._store, name, claimed, _MARK_REPLY_KEY, first_mark)
             if result.outcome is Outcome.COMMITTED:
                 return first_mark
 

@@ -10,32 +10,28 @@ import random
 import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import Context
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from ringcast._timing.clock import unix_time
+from ringcast.errors import CallError, Certainty
 
+from ...actors.messages import Message
+from ...actors.step_policy import StepPolicy
+from ...actors.turn import Turn
 from ..activation.context.conditions import Condition, evaluate_condition
+from ..activation.messages.envelope import Envelope
 from ..durable.rows.printable import printable
 from ..durable.workflows.actor_host import ActorHost
 from ..durable.workflows.history.records import STEP, RunExtras, StepRecord, StepStatus, StoredRun
 from ..durable.workflows.history.unsaved_steps import UnsavedSteps
-from ..durable.workflows.replay.run_host import RunHost
+from ..durable.workflows.replay.execution import Execution
+from ..durable.workflows.replay.run_host import Change, DeviationKind, ExecutionHandover, RunHost
 from ..durable.workflows.steps.calls import StepCall
 from ..durable.workflows.steps.locks import RunLocks
 from ..durable.workflows.steps.workflow_api import WorkflowApi
 from .declared_types import result_problems
-
-if TYPE_CHECKING:
-    from ringcast.errors import CallError, Certainty
-
-    from ...actors.messages import Message
-    from ...actors.step_policy import StepPolicy
-    from ...actors.turn import Turn
-    from ..activation.messages.envelope import Envelope
-    from ..durable.workflows.replay.execution import Execution
-    from ..durable.workflows.replay.run_host import Change, DeviationKind, ExecutionHandover
-    from .inert_actor import InertCell
-    from .report import CheckProblem
+from .inert_actor import InertCell
+from .report import CheckProblem
 
 _JITTER = random.Random(0)
 

@@ -1,27 +1,24 @@
 """Compares a stored reminder or message with the handler that it would be delivered to. Nothing is called."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ...actors.actor import actor_type
 from ...actors.concurrency import group_and_priority
 from ...actors.job_target import without_job_options
-from ...actors.messages import concurrency_of
+from ...actors.messages import Message, concurrency_of
 from ...actors.signatures import why_not_bound
+from ..activation.placement.hosted_classes import HostedClass
 from ..codec.call_stamp import stamp_in_call
+from ..codec.codec import Codec
 from ..durable.outbox.batches import FROM_SQL
 from ..durable.outbox.from_sql import JsonReader, RejectedError, checked_call
+from ..durable.outbox.message import OutboxMessage
 from ..durable.reminders.reminders import KEEP_RUNNING, SUBSCRIPTION
+from ..durable.rows.reminder_table import Reminder
 from ..jobs.job_actor import job_of
 from ..shared.topics.subscriptions import Terms
 from .declared_types import argument_problems
 from .report import CheckProblem, ProblemKind
-
-if TYPE_CHECKING:
-    from ...actors.messages import Message
-    from ..activation.placement.hosted_classes import HostedClass
-    from ..codec.codec import Codec
-    from ..durable.outbox.message import OutboxMessage
-    from ..durable.rows.reminder_table import Reminder
 
 KEEP_PARAMETERS = "Keep the handler's parameters and their classes, and give new parameters defaults."
 

@@ -6,6 +6,7 @@ it does every range in a store that lacks the method.
 """
 
 from collections.abc import Sequence
+from itertools import batched
 from typing import NamedTuple, Protocol, cast
 
 from .opting_in import not_own
@@ -61,6 +62,6 @@ async def read_small_ranges(store: object, ranges: Sequence[ItemRange]) -> list[
     if not_own(store, ["small_ranges"]):
         return [None] * len(ranges)
     found: list[RangeItems] = []
-    for start in range(0, len(ranges), RANGES_MAX):
-        found += await cast("RangeStore", store).small_ranges(ranges[start : start + RANGES_MAX])
+    for some in batched(ranges, RANGES_MAX, strict=False):
+        found += await cast("RangeStore", store).small_ranges(some)
     return found

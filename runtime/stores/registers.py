@@ -13,12 +13,12 @@ from collections.abc import Awaitable
 from ringcast.errors import NOT_SENT, StoreError
 
 from .interfaces import Claim, Outcome, Reply, Store, Write
+from .own_rows import NEVER_EXPIRES
 
 ROW_PREFIX = '["ringcast:cluster",'
 """The beginning of the ids of rows that are registers."""
 
 _KEY = "value"
-_FOREVER = 4_000_000_000.0
 
 
 def register_row(cluster: str) -> str:
@@ -59,7 +59,7 @@ class RowRegister:
         assert claimed is not None, "all claims of the row name one view"
         if claimed.payload != expected:
             return False, claimed.payload
-        write = Write(self._row, claimed.ver, uuid.uuid4().bytes, 1, new, None, (Reply(_KEY, new, _FOREVER),))
+        write = Write(self._row, claimed.ver, uuid.uuid4().bytes, 1, new, None, (Reply(_KEY, new, NEVER_EXPIRES),))
         written = await self._store.write(write)
         if written.outcome is Outcome.UNKNOWN:
             raise StoreError(written.why, certainty=NOT_SENT)

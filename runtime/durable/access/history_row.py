@@ -14,23 +14,19 @@ going by the order of starts alone, since old code may start beside the present 
 
 import asyncio
 import contextlib
-import uuid
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING
 
 from ringcast.errors import StoreError
 
+from ....discovery.member import View
 from ...codec.field_history import FieldHistory, Version
 from ...codec.type_stamp import TypeStamp
-from ...stores import Claim, Outcome, Reply, Store, Write
-
-if TYPE_CHECKING:
-    from ....discovery.member import View
+from ...stores import Outcome, Store
+from ...stores.own_rows import claim_own_row, write_own_row
 
 ROW = '["ringcast:fields"]'
 
 _KEY = "fields"
-_FOREVER = 4_000_000_000.0
 
 _TRIES = 5
 """Nodes that start together fence each other's writes."""
@@ -119,12 +115,10 @@ class HistoryRow:
         """Change the stored history, and return it. Return None if that fails."""
         with contextlib.suppress(StoreError):
             for _ in range(_TRIES):
-                claimed = await self._store.claim(Claim(ROW, uuid.uuid4().hex, 0, self._node))
-                assert claimed is not None, "each claim is of a generation of its own"
+                claimed = await claim_own_row(self._store, ROW, self._node)
                 history = FieldHistory(claimed.payload)
                 change(history)
-                packed = history.pack()
-                write = Write(ROW, claimed.ver, uuid.uuid4().bytes, 1, packed, None, (Reply(_KEY, packed, _FOREVER),))
-                if (await self._store.write(write)).outcome is Outcome.COMMITTED:
+                written = await write_own_row(self._store, ROW, claimed, _KEY, history.pack())
+                if written.outcome is Outcome.COMMITTED:
                     return history
         return None

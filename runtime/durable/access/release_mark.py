@@ -7,17 +7,15 @@ as a reply, which can be read without a claim. A node raises the mark when it fi
 it opens the store: a node that its cluster then refuses must not lock the members out.
 """
 
-import uuid
-
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
 from ....discovery import window
-from ...stores import Claim, Outcome, Reply, Store, Write
+from ...stores import Outcome, Store
+from ...stores.own_rows import claim_own_row, write_own_row
 
 ROW = '["ringcast:release"]'
 
 _KEY = "release"
-_FOREVER = 4_000_000_000.0
 
 
 async def check_release(store: Store) -> bool:
@@ -37,12 +35,10 @@ async def mark_release(store: Store, node: str) -> None:
     mark = str(window.THIS_RELEASE).encode()
     # Nodes that start together fence each other's writes, so look before each claim whether one has succeeded.
     while await check_release(store):
-        claimed = await store.claim(Claim(ROW, uuid.uuid4().hex, 0, node))
-        assert claimed is not None, "each claim is of a generation of its own"
+        claimed = await claim_own_row(store, ROW, node)
         if not _is_behind(store, claimed.payload):
             return
-        write = Write(ROW, claimed.ver, uuid.uuid4().bytes, 1, mark, None, (Reply(_KEY, mark, _FOREVER),))
-        written = await store.write(write)
+        written = await write_own_row(store, ROW, claimed, _KEY, mark)
         if written.outcome is Outcome.COMMITTED:
             return
         if written.outcome is Outcome.UNKNOWN:

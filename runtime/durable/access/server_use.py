@@ -22,7 +22,8 @@ from pathlib import Path
 from ringcast.errors import StoreError
 from ringcast.system.machine import boot_id
 
-from ...stores import Claim, Claimed, Outcome, Reply, Store, Write
+from ...stores import Claimed, Outcome, Reply, Store, Write
+from ...stores.own_rows import NEVER_EXPIRES, claim_own_row
 from ...stores.versions import INTERVAL, versions_of
 from ..rows.row_names import row_id
 from .file_locks import InUseError, Slot, is_used, take_slot
@@ -42,7 +43,6 @@ ROW = "ringcast:use"
 
 _QUESTION = "question"
 _ANSWER = "answer"
-_FOREVER = 4_000_000_000.0
 
 
 class ServerUse:
@@ -144,9 +144,7 @@ class ServerUse:
         return False
 
     async def _claim(self) -> Claimed:
-        found = await self._store.claim(Claim(self.row, uuid.uuid4().hex, 0, self._user().node))
-        assert found is not None, "each claim is of a generation of its own"
-        return found
+        return await claim_own_row(self._store, self.row, self._user().node)
 
     async def _write(
         self,
@@ -161,7 +159,7 @@ class ServerUse:
         `keep` prunes an answered probe. Otherwise every poll would find it, and a server may rewrite each reply that it
         finds.
         """
-        replies = () if reply is None else (Reply(*reply, _FOREVER),)
+        replies = () if reply is None else (Reply(*reply, NEVER_EXPIRES),)
         write = Write(self.row, found.ver, uuid.uuid4().bytes, 1, payload, None, replies, keep)
         written = await self._store.write(write)
         return written.outcome is Outcome.COMMITTED

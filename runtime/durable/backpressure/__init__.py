@@ -9,7 +9,8 @@ travels backwards, from the application's connection pool to the store:
 3. `reminders.alarms` then activates no more due actors of that class, and `outbox.receiver` starts no more messages.
 4. The senders' nodes stop sending (`outbox.paused_channels`) and reading (`enqueue.poller`) messages for that class.
 
-Each stage has a queue for each handler, and a handler that causes little of the load *goes ahead* of the backlog.
+The target's node decides, because only it sees those queues. Each stage has a queue for each handler, and a handler
+that causes little of the load *goes ahead* of the backlog.
 
 `rules` has the decisions that need no event loop.
 

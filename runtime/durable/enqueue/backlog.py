@@ -8,7 +8,7 @@ import math
 import time
 from collections.abc import AsyncIterator, Collection
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
@@ -26,10 +26,7 @@ from ...stores.enqueued_items import (
 from ..outbox.channel import TRIES
 from ..outbox.message import OutboxMessage
 from .messages import describe, is_readable, prefix_for
-from .row import PAGE_BYTES
-
-if TYPE_CHECKING:
-    from .row import EnqueuedRow
+from .row import PAGE_BYTES, EnqueuedRow
 
 REFRESH = 2.0
 """The least seconds between two surveys."""

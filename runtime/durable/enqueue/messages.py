@@ -5,20 +5,18 @@ then the arguments. Those stay JSON until the target's node validates them, whic
 """
 
 import json
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 from ringcast.errors import CodecError
 
 from ....actors.job_target import JOB_HANDLER
 from ....actors.ref import is_spawned
+from ...codec.codec import Codec
 from ...stores.enqueued_items import id_in, key_prefix
 from ..outbox.batches import FROM_SQL
 from ..outbox.message import OutboxMessage, Target
 from ..rows.row_names import row_id
-
-if TYPE_CHECKING:
-    from ...codec.codec import Codec
 
 SENDER = "the application"
 """The sender that operators see."""

@@ -2,22 +2,19 @@
 
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, ConfigError, StoreError
 
 from ....actors.keys import plain_key
 from ....actors.ref import ActorRef, display
+from ...codec.codec import Codec
 from ...stores.enqueue_statements import FIND_STORES, INSERT, Location
 from ...stores.enqueued_items import new_id
 from ..outbox.calls import pack_call, resolve_call
 from ..outbox.message import OutboxMessage
 from .connections import ApplicationConnection, adapt
 from .messages import prefix_for
-
-if TYPE_CHECKING:
-    from ...codec.codec import Codec
-
 
 _MISSING_TABLE = "42P01", "3F000"
 """PostgreSQL's codes for an unknown table, and an unknown schema."""

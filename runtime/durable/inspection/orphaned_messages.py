@@ -8,7 +8,8 @@ claims a row only to change it, because a claim would fence a sender that is jus
 
 import asyncio
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
+from itertools import batched
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import CodecError, ConfigError, RingcastError, StoreError
@@ -103,11 +104,11 @@ class OrphanedMessages:
         async for page in scan.due_rows(store, AT_ONCE + 1, AFTER_PARKED, PAGE):
             rows = await self._inactive_among([row for _, row in page if _is_inspectable(row)])
             on_progress()
-            for start in range(0, len(rows), CONCURRENT_READS):
-                await self._search_rows(rows[start : start + CONCURRENT_READS])
+            for some in batched(rows, CONCURRENT_READS, strict=False):
+                await self._search_rows(some)
                 on_progress()
 
-    async def _search_rows(self, rows: list[str]) -> None:
+    async def _search_rows(self, rows: Sequence[str]) -> None:
         outboxes = await asyncio.gather(*map(self._read_messages, rows))
         found = {row: messages for row, messages in zip(rows, outboxes, strict=True) if messages}
         for row in await self._inactive_among(list(found)):  # A sender may have started during the read.

@@ -11,14 +11,13 @@ import re
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 from uuid import UUID
 
 from ringcast._typed_text import parse_duration
 
-if TYPE_CHECKING:
-    from ....actors.indexes import Index
-    from ..indexes.finder import Finder
+from ....actors.indexes import Index
+from ..indexes.finder import Finder
 
 _TAGS: dict[str, Any] = {
     "bytes": bytes.fromhex,

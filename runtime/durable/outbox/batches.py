@@ -40,7 +40,7 @@ class BatchOutcome(enum.Enum):
     GIVEN_UP = 3
     """Its last try has failed, and it will never take effect under this number."""
     HELD = 4
-    """It has not started, because its class has too much stored work. Only ``DELIVER_OR_HOLD`` is answered so."""
+    """It has not started, because its class has too much stored work."""
 
 
 class BatchReport(NamedTuple):

@@ -1,7 +1,7 @@
 """Turns the arguments of ``send(ref.method, *args, **kwargs)`` into a target, a handler and encoded arguments."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast.errors import CodecError
 
@@ -11,9 +11,7 @@ from ....actors.ref import POOL, ActorRef
 from ....actors.signatures import why_not_bound
 from ....actors.verbs import message_parts
 from ...codec.call_stamp import CallStamp
-
-if TYPE_CHECKING:
-    from ...codec.codec import Codec
+from ...codec.codec import Codec
 
 
 def resolve_call(

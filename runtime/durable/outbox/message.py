@@ -8,14 +8,12 @@ leads to the variables. The release before refuses a longer list, but iterates o
 """
 
 import hashlib
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ....actors.ref import display
 from ...activation.turns.carry import carried_part
+from ...codec.codec import Codec
 from ..rows.row_names import row_id
-
-if TYPE_CHECKING:
-    from ...codec.codec import Codec
 
 MESSAGE_PREFIX = "o"
 """Begins the keys of an outbox's items, and no others."""

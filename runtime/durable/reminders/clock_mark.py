@@ -8,15 +8,12 @@ request. Its id names no actor. Nothing is written until a clock jumps.
 """
 
 import uuid
-from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 
-from ...activation.wall_clock import JUMP_MIN
-from ...stores import Claim, Outcome, Store, Write
-
-if TYPE_CHECKING:
-    from ...activation.wall_clock import WallClock
+from ...activation.wall_clock import JUMP_MIN, WallClock
+from ...stores import Outcome, Store, Write
+from ...stores.own_rows import claim_own_row
 
 ROW = '["ringcast:latest-date"]'
 
@@ -64,17 +61,15 @@ class ClockMark:
         # A clock that has jumped may still be wrong.
         if not (peak or self._is_spent or (wall_clock.has_jumped and not self._seen)):
             return
-        claimed = await store.claim(Claim(ROW, uuid.uuid4().hex, 0, self._node))
-        assert claimed is not None, "each claim is of a generation of its own"
+        claimed = await claim_own_row(store, ROW, self._node)
         wall_time = float(claimed.payload or 0.0)
         if self._is_spent and wall_time == self._seen:
             wall_time = 0.0
         if wall_clock.has_jumped:
             wall_time = max(wall_time, peak, wall_clock.now())
         payload, due = (repr(wall_time).encode(), -wall_time) if wall_time else (None, None)
-        if (
-            await store.write(Write(ROW, claimed.ver, uuid.uuid4().bytes, 1, payload, due))
-        ).outcome is Outcome.COMMITTED:
+        written = await store.write(Write(ROW, claimed.ver, uuid.uuid4().bytes, 1, payload, due))
+        if written.outcome is Outcome.COMMITTED:
             if wall_time != self._seen:
                 self._seen = wall_time
                 self._searched_at = None

@@ -17,26 +17,24 @@ The functions here convert between the formats by joining and slicing bytes, so 
 import functools
 import re
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ringcast.errors import CodecError
 
 from ....actors.stored import declared_in
 from ...codec.cached_values import Place, cached_places, remove_cached
+from ...codec.codec import Codec
 from ...codec.factories import fields_with_factories
 from ...codec.records import derives
 from ...codec.reuse import KeptRecords, ReusingCodec
 from ...codec.state_format import Migrates, StateForm
 from ...codec.type_stamp import TypeStamp, had_collection
+from ...codec.unknown_fields import Doubt
 from ...codec.value_bytes import with_stamp
 from ...stores.patched_payloads import PatchedPayload
 from .comparison import encodes_to
 from .reminder_table import NO_REMINDERS, Reminder, ReminderTable
 from .row_stamp import stamp_as_reminders, stamp_of, start_of_reminders, with_stamp_in_reminders
-
-if TYPE_CHECKING:
-    from ...codec.codec import Codec
-    from ...codec.unknown_fields import Doubt
 
 FORMAT = 1
 """The version of the payload's layout, independent of the schema of the state in it."""

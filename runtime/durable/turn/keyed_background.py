@@ -10,7 +10,7 @@ The stored reply is looked up while the call is still at the head of the mailbox
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from ringcast.errors import ActorStopped, CodecError, StoreError
 
@@ -19,11 +19,9 @@ from ...activation.messages.envelope import Envelope
 from ...activation.messages.idempotency import REPLY_TTL, IdempotentCall
 from ...stores import Reply
 from ..rows.row_names import reply_key
+from .cell import TransactionalCell
 from .keyed_calls import require_room_for_reply, stored_reply, stored_result
 from .stored_errors import stored_error
-
-if TYPE_CHECKING:
-    from .cell import TransactionalCell
 
 SAVE_WAIT = 0.5
 """The most seconds that a reply waits to be saved. The activation's cache answers retries until it is."""

@@ -10,14 +10,12 @@ the task gets a `RuntimeError`. That is spared a turn whose write is under way, 
 
 from collections.abc import Callable
 from contextvars import Context
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from .maintenance import USE_A_TURN
 from .merging import MergeConflict, ThreeWayMerge
 from .state_parts import RECORDED_MAX, StateParts
-
-if TYPE_CHECKING:
-    from .transaction import Transaction
+from .transaction import Transaction
 
 
 class WatchedStep:

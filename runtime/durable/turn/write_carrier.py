@@ -6,14 +6,11 @@ Usually the node's store writes a turn. But a handler may open a transaction in 
 
 import abc
 from collections.abc import Awaitable
-from typing import TYPE_CHECKING
 
 from ringcast.errors import StoreError
 
+from ...stores import Write, Written
 from .participant import TurnParticipant
-
-if TYPE_CHECKING:
-    from ...stores import Write, Written
 
 _INTERRUPTED = "_is_interruption"
 """The attribute by which `mark_interruption` marks an error."""

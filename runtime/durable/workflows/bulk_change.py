@@ -120,17 +120,10 @@ class BulkChange(OperatorRequests):
             return False
         status = str(run.status)
         # The index lists it as blocked, and the replay that this request has started has not got that far yet.
-        if (
-            isinstance(run, WorkflowRun)
-            and "blocked" in self._run_selector.statuses
-            and status_for_handle(run) == "blocked"
-        ):
+        wants_blocked = "blocked" in self._run_selector.statuses
+        if wants_blocked and isinstance(run, WorkflowRun) and status_for_handle(run) == "blocked":
             status = "blocked"
-        return self._run_selector.matches_state(
-            status,
-            run.header.error,
-            has_ended=isinstance(run, ArchivedRun),
-        )
+        return self._run_selector.matches_state(status, run.header.error, has_ended=isinstance(run, ArchivedRun))
 
     async def _cancel_ahead_of_mailbox(self, key: Any, id: str) -> bool:
         """Cancel a run without waiting behind its actor's messages, if there are any. Return whether that was saved."""

@@ -8,8 +8,10 @@ import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache
-from itertools import chain
-from typing import TYPE_CHECKING, Any, cast
+from itertools import batched, chain
+from typing import Any, cast
+
+from ringcast.errors import StoreError
 
 from ..interfaces import (
     AFTER_ARCHIVE,
@@ -32,9 +34,6 @@ from ..interfaces import (
 )
 from ..item_ranges import RANGE_BYTES_MAX, RANGE_ITEMS_MAX, ItemRange, RangeItems
 from .mark import PADDING_TABLE
-
-if TYPE_CHECKING:
-    from ringcast.errors import StoreError
 
 PRUNE_SLICE = 250
 """Expired replies deleted in one transaction, during which all saves to the file wait."""
@@ -210,8 +209,7 @@ def items(id: str, after: str | None, limit: int, connection: sqlite3.Connection
 def find_items(id: str, keys: Sequence[str], connection: sqlite3.Connection) -> dict[str, bytes]:
     """Return the items of a row that have one of these keys."""
     found: dict[str, bytes] = {}
-    for start in range(0, len(keys), _KEYS_MAX):
-        part = keys[start : start + _KEYS_MAX]
+    for part in batched(keys, _KEYS_MAX, strict=False):
         statement = f"SELECT key, value FROM ringcast_item WHERE id = ? AND key IN ({','.join('?' * len(part))})"
         found.update(connection.execute(statement, (id, *part)))
     return found
@@ -298,8 +296,7 @@ def remove_rows(rows: Sequence[tuple[str, int]], with_replies: bool, connection:
 def remove_items(items: Sequence[tuple[str, str, bytes]], connection: sqlite3.Connection) -> None:
     """Remove the items that have these values."""
     marks = "(id = ? AND key = ? AND value = ?)"
-    for start in range(0, len(items), _ROWS_MAX):
-        part = items[start : start + _ROWS_MAX]
+    for part in batched(items, _ROWS_MAX, strict=False):
         connection.execute(f"DELETE FROM ringcast_item WHERE {' OR '.join([marks] * len(part))}", [*chain(*part)])
 
 

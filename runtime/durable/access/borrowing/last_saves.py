@@ -5,17 +5,15 @@ run again. The lender asks them, because the view shows a departure late, and ne
 """
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CallError
 
 from .....discovery.features import BORROWS_STORE, LENDS_STORE, has_feature
+from ....activation.host import Host
+from ....routing.node_calls import NodeCalls
 from ....transport import rpc
-
-if TYPE_CHECKING:
-    from ....activation.host import Host
-    from ....routing.node_calls import NodeCalls
 
 ASK_EVERY: Final = 0.1
 

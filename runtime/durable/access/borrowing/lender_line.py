@@ -8,27 +8,22 @@ then also registers as a user of the borrower's rows, so that another cluster on
 import asyncio
 import math
 from collections import OrderedDict
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from itertools import batched
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
 from ringcast.errors import MAYBE_EXECUTED, NOT_SENT, CallError, Certainty, CodecError, StoreError
 
 from .....actors.patience import Patiently, is_patient
-from ....routing.node_calls import FIRST_RETRY, LAST_RETRY
+from .....discovery.member import Identity, Member
+from ....routing.node_calls import FIRST_RETRY, LAST_RETRY, NodeCalls
 from ....stores.group_commit import Batcher
 from ....stores.interfaces import FLOOR, Row, replaced_error, rolled_back_error
 from ....transport import rpc
 from . import wire
 from .lenders import Lenders, name_of
-
-if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
-
-    from .....discovery.member import Identity, Member
-    from ....routing.node_calls import NodeCalls
 
 ANSWER_TIMEOUT: Final = 30.0
 """Seconds for the lender's answer. That is longer than SQLite waits for another process's transaction."""

@@ -18,7 +18,7 @@ from bisect import bisect_left, insort
 from collections.abc import Awaitable, Generator
 from contextlib import suppress
 from itertools import count
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
@@ -34,6 +34,7 @@ from ringcast.errors import (
 )
 
 from .....actors.job_target import is_job_class
+from .....actors.messages import Message
 from .....actors.patience import FIRST_ATTEMPT, PatientOptions, is_patient, is_patient_call
 from .....actors.ref import ActorRef, CallOptions, display
 from .....actors.run_handle import FINAL
@@ -41,17 +42,14 @@ from .....actors.run_operations import operation_name, split_operation
 from .....actors.turn import running_turn
 from .....actors.verbs import tell
 from .....discovery.window import THIS_RELEASE, release_of
+from ....activation.host import Host
+from ....activation.messages.envelope import Envelope
 from ....activation.messages.idempotency import REPLY_TTL
 from ....links.calls import SCALARS, OutstandingCall, is_application_class
 from ....routing.automatic_keys import nested_key, random_key, takes_automatic_key
 from ....routing.node_calls import FIRST_RETRY, LAST_RETRY
-
-if TYPE_CHECKING:
-    from .....actors.messages import Message
-    from ....activation.host import Host
-    from ....activation.messages.envelope import Envelope
-    from ....routing.router import Router
-    from .lender_line import LenderLine
+from ....routing.router import Router
+from .lender_line import LenderLine
 
 type _Failure = CallTimeout | MailboxFull | NodeStopped | StoreError | Unreachable
 

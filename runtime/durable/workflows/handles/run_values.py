@@ -5,18 +5,16 @@ cannot be written that way is not shown at all, and neither is the reason, which
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
+from .....actors.messages import Message
 from .....actors.serialization_marks import declared_types
 from .....actors.signatures import signature
+from ....codec.codec import Codec
 from ....logs.printable import on_one_line
 from ...rows.json_forms import as_declared, as_pydantic, json_text
 from ..history.approvals import approval_in, note_name
 from ..history.records import APPROVAL, SLEEP, StepRecord
-
-if TYPE_CHECKING:
-    from .....actors.messages import Message
-    from ....codec.codec import Codec
 
 VALUE_LENGTH = 2000
 TRACEBACK_LENGTH = 8000

@@ -11,6 +11,7 @@ activate the actor and renew its state.
 """
 
 from collections.abc import AsyncIterator, Iterable
+from itertools import batched
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import ConfigError
@@ -159,8 +160,8 @@ async def items_under(store: NodeStore, row: str, prefix: str, most: int = 4) ->
 
 async def _remove_in_pages(store: RemovingStore, removals: list[Removal]) -> None:
     """Remove items in order, with as many in one request as a store accepts."""
-    for start in range(0, len(removals), PAGE):
-        await store.remove_items(removals[start : start + PAGE])
+    for page in batched(removals, PAGE, strict=False):
+        await store.remove_items(page)
 
 
 class ArchiveRemoval:

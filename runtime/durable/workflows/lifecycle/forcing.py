@@ -5,17 +5,14 @@ next activation ends it.
 """
 
 import asyncio
-from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import MAYBE_EXECUTED, RunCancelled
 
+from ..actor_host import ActorHost
 from ..history.format import cancellations
-
-if TYPE_CHECKING:
-    from ..actor_host import ActorHost
-    from .finisher import RunFinisher
-    from .run import WorkflowRun
+from .finisher import RunFinisher
+from .run import WorkflowRun
 
 CHILDREN_TIMEOUT = 5.0
 """The most seconds for which ``children=True`` delays a forced end: first to find the children, then to reach them."""

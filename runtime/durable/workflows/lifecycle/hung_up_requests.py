@@ -7,16 +7,13 @@ its run.
 
 import math
 from contextvars import Context
-from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 from ringcast.security.identity import HTTP_SIGNER
 
 from .....actors.run_operations import split_operation
+from ....activation.cell import Cell
 from ....activation.messages.envelope import ClientReplyTarget, Envelope, ReplyTarget
-
-if TYPE_CHECKING:
-    from ....activation.cell import Cell
 
 
 def keep_without_caller(cell: Cell, reply_to: ReplyTarget, number: int) -> bool:

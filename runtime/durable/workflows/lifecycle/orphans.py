@@ -1,12 +1,8 @@
 """Tells whether a child workflow has outlived its parent, as it does when the parent's actor is erased."""
 
-from typing import TYPE_CHECKING
-
 from ..history.format import header_key_of
 from .parent_wakeups import parent_in
-
-if TYPE_CHECKING:
-    from .runner import WorkflowRunner
+from .runner import WorkflowRunner
 
 
 async def has_orphan(runner: WorkflowRunner) -> bool:

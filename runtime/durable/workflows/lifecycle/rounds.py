@@ -1,13 +1,9 @@
 """The write with which a run continues as new. Its header, its callers and its place in its queue stay as they are."""
 
-from typing import TYPE_CHECKING
-
 from ..history.format import cancellations
 from ..history.records import CANCEL
-
-if TYPE_CHECKING:
-    from .run import WorkflowRun
-    from .run_table import RunTable
+from .run import WorkflowRun
+from .run_table import RunTable
 
 
 def stage_continuation(

@@ -1,7 +1,6 @@
 """`Context.approval`: the step that waits for a person's answer. `history.approvals` has the rules."""
 
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ringcast.errors import CodecError
 
@@ -10,9 +9,7 @@ from ..history.approvals import Approval, ApprovalEntry, ApprovalState, approval
 from ..history.format import NOTE_ORDER
 from ..history.records import APPROVAL, NEEDS_APPROVAL
 from ..replay.active_step import ActiveStep, StepWait
-
-if TYPE_CHECKING:
-    from ..replay.execution import Execution
+from ..replay.execution import Execution
 
 
 async def perform_approval(execution: Execution, request: object, is_exposed: bool, step: ActiveStep) -> None:

@@ -15,7 +15,6 @@ import math
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import unix_time
 from ringcast.interpreter.instructions import caller_discards_awaited_value
@@ -24,11 +23,9 @@ from .....actors.turn import set_turn
 from ..history.format import NOTE_ORDER
 from ..history.records import LOCK, StepRecord
 from ..replay.as_turn import AsTurn
+from ..replay.execution import Execution
 from ..replay.idleness import QUIET
 from ..replay.lock_blocks import LockBlock, reentered_blocks
-
-if TYPE_CHECKING:
-    from ..replay.execution import Execution
 
 RETRY = 1.0
 """Seconds between two tries to take a lock back, if each ends with the lock's own ``timeout``."""
