@@ -357,12 +357,22 @@ def test_the_reference_has_every_public_name_and_metric_and_finds_log_events() -
 
 
 def test_decisions_name_their_alternatives() -> None:
-    texts = [(ROOT / page).read_text().partition("## Design decisions")[2] for page in FOLDER_PAGES]
-    texts.append((DOCS / "internals/decisions.md").read_text())
-    sections = [section for text in texts for section in text.split("\n### ")[1:]]
+    sections = (DOCS / "internals/decisions.md").read_text().split("\n### ")[1:]
     assert sections
     for section in sections:
         assert "\nRejected: " in section, section
+
+
+def test_the_rejected_alternatives_of_a_part_are_in_its_modules_docstring() -> None:
+    """A change to the module meets them there. A README beside the source is only a map."""
+    pages = [page for page in FOLDER_PAGES if re.search("Rejected:|# Design decisions", (ROOT / page).read_text())]
+    assert pages == []
+    files = [file for part in ("actors", "discovery", "runtime", "ringcast") for file in (ROOT / part).rglob("*.py")]
+    deciding = {file: text for file in files if "Rejected: " in (text := file.read_text("utf-8"))}
+    assert deciding
+    for file, text in deciding.items():
+        docstring = ast.get_docstring(ast.parse(text)) or ""
+        assert text.count("Rejected: ") == docstring.count("Rejected: "), file
 
 
 def test_every_page_is_in_the_index() -> None:
