@@ -34,7 +34,7 @@ def innermost_executor() -> TaskExecutor | None:
 
 
 class TaskFuture[R](concurrent.futures.Future[R]):
-    """The future and `OutcomeReceiver` of one task. Its callbacks run on the node's event loop, and must not block."""
+    """The future of one task. Its callbacks run on the node's event loop, and must not block."""
 
     def __init__(self, executor: TaskExecutor) -> None:
         super().__init__()
