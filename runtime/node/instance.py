@@ -47,16 +47,14 @@ from .assembly import Parts
 from .cluster_events import ClusterEvents
 from .control import Control
 from .default_store import DefaultStore, checkpoint_refusal
-from .handover import hand_over, wait_out_lease_gap
+from .handover import hand_over, reporting_pending_work, wait_out_lease_gap
 from .hosting import hosted_with
 from .lent_file import remember_lent_file, require_lent_file
 from .node_requests import ControlledNode, NodeRequests
-from .pending_work import reporting_pending_work
 from .providers import Providers
 from .row_use import open_row
-from .signal_trap import catching_stop_signal
 from .start_checks import start_warnings
-from .stop_signals import on_stop_signal
+from .stop_signals import catching_stop_signal, on_stop_signal
 from .watchdog import Watchdog
 
 if TYPE_CHECKING:
@@ -418,7 +416,7 @@ class NodeInstance:
                     self.parts.lease_watch.end()
         else:  # membership has failed, so there is no lease or view for a handover
             self.parts.lease_watch.end()
-            await asyncio.gather(self._host.drain(0.0), self.parts.client_listener.leave(0.0))
+            await asyncio.gather(self._host.drain(0.0), self.parts.client_listener.dismiss_all(0.0))
 
         await self._end(f"node {self.id} has left its cluster")
         self.watchdog.stop()

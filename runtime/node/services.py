@@ -7,7 +7,6 @@ list: of views and fences in its order, and of leaving and stopping in the rever
 Durable state is a service too, but is not in the list: it hears of a view in the middle of the core's sequence.
 """
 
-import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 
 from ...discovery.member import View
@@ -29,8 +28,8 @@ def services(
     return (
         _Pool(workers),
         _Tasks(tasks),
-        _Clients(client_listener),
-        _SharedObjects(shared),
+        client_listener,
+        shared,
         _DedicatedWorkers(workers),
         jobs,
     )
@@ -66,44 +65,6 @@ class _Tasks(Service):
 
     def stats(self) -> Mapping[str, int | float]:
         return self._tasks.stats()
-
-
-class _Clients(Service):
-    """Clients. Their links wait for the lease as those to members do, so the core fences them."""
-
-    def __init__(self, client_listener: ClientListener) -> None:
-        self._client_listener = client_listener
-
-    def drain(self, max_wait: float, actors: Awaitable[object]) -> Awaitable[object]:
-        return asyncio.gather(actors, self._client_listener.leave(max_wait))
-
-    async def stop(self, why: str) -> None:
-        self._client_listener.stop()
-
-    def stats(self) -> Mapping[str, int | float]:
-        return self._client_listener.stats()
-
-
-class _SharedObjects(Service):
-    """Locks, limiters, topics, queues, pools and dicts."""
-
-    def __init__(self, shared: Shared) -> None:
-        self._shared = shared
-
-    def view_changed(self, view: View) -> None:
-        self._shared.view_changed(view)
-
-    def fenced(self) -> None:
-        self._shared.fenced()
-
-    async def prepare_to_leave(self, max_wait: float) -> None:
-        await self._shared.drain(max_wait)
-
-    async def leave(self, max_wait: float) -> None:
-        await self._shared.leave(max_wait)
-
-    async def stop(self, why: str) -> None:
-        self._shared.stop(why)
 
 
 class _DedicatedWorkers(Service):

@@ -1,13 +1,9 @@
 """Opens `find`, `count` and `read` on a node."""
 
-from typing import TYPE_CHECKING
-
 from ringcast.errors import NOT_SENT, NodeStopped
 
 from ..durable.indexes.finder import Finder
-
-if TYPE_CHECKING:
-    from .shared import Shared
+from .shared import Shared
 
 
 def open_finder(shared: Shared) -> Finder:

@@ -2,17 +2,15 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Sequence
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
+from ...actors.durable import DurableActor
 from ..activation.context.activation_context import cell_of
+from ..durable.durable_cell import DurableCell
 from ..stores.item_ranges import ItemRange, RangeItems, read_small_ranges
 from ..stores.sorted_items import SortedItems
 from ..stores.versions import versions_of
 from .shared import shared_of
-
-if TYPE_CHECKING:
-    from ...actors.durable import DurableActor
-    from ..durable.durable_cell import DurableCell
 
 PAGE, PAGE_BYTES = 256, 16 << 20
 """Maximum items and bytes in one read."""

@@ -1,20 +1,18 @@
 """Reads the extents of followed lists from the rows of their actors, many at a time and without claiming them."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 from ringcast.errors import NOT_SENT, StoreError
 
+from ....actors.actor import ActorType
+from ...durable.layer import DurableLayer
 from ...durable.retention.rules import SPAN, was_written
 from ...durable.rows.row_format import split_head
 from ...durable.rows.row_items import RowItems
+from ...stores import Row
 from ...stores.opting_in import not_own
 from .rules import KnownExtent
-
-if TYPE_CHECKING:
-    from ....actors.actor import ActorType
-    from ...durable.layer import DurableLayer
-    from ...stores import Row
 
 START_BYTES = 2048
 """How much of a payload is read at first. The extents are in its head, which comes before the actor's state."""

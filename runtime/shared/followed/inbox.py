@@ -1,25 +1,23 @@
 """`ListInbox`: one reader of a followed list, which is what `Node.follow` returns."""
 
 import math
-from typing import TYPE_CHECKING, Any, Self, cast
+from typing import Any, Self, cast
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import NOT_SENT, StoreError
 
+from ....actors.actor import ActorType
 from ....actors.ref import display, is_spawned, require_ref
 from ....actors.stored import Stored, declared_in
 from ....actors.topics import Inbox
 from ....actors.turn import refuse_between_steps
+from ...durable.rows.value_format import ValueFormat
 from ...flow.inbox import count_missed
 from ...stores.epochs import epoch_of
+from ..shared import Shared
 from .extents import ListAddress
 from .feeds import ListFeed, ListFeeds
 from .rules import ListCursor, ListPlace, parse_position
-
-if TYPE_CHECKING:
-    from ....actors.actor import ActorType
-    from ...durable.rows.value_format import ValueFormat
-    from ..shared import Shared
 
 
 def open_list_inbox(shared: Shared, ref: object, declared: object, after: object, last: object) -> Inbox[Any]:

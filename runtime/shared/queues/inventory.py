@@ -8,17 +8,15 @@ row for that, so it disturbs no owner, not even one of a cluster that it has yet
 import asyncio
 import contextlib
 import itertools
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from ringcast._timing.delays import delays
 from ringcast.errors import ConfigError, RingcastError, StoreError
 
 from ...durable.rows.row_names import row_id
 from ..catalog import SERVICES, built_in_class, load
+from ..shared import Shared
 from .ledger import decode
-
-if TYPE_CHECKING:
-    from ..shared import Shared
 
 COUNTS_KEY = "c"
 """The key of the record that holds a queue's counts. An empty queue has none."""

@@ -8,18 +8,15 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import CodecError, RingcastError
 
+from ...activation.host import Host
 from ...flow.wakeup import Signal, WaitingLine
 from ...routing.node_calls import NodeCalls, TryAgain
 from ...transport import rpc
 from ..owner import RETRY
-
-if TYPE_CHECKING:
-    from ...activation.host import Host
 
 OVERHEAD_BYTES = 48
 """The memory that a waiting message takes beyond its length. The sizes below include it."""

@@ -18,7 +18,7 @@ import re
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, Union, cast, get_origin, get_type_hints
+from typing import Any, NamedTuple, Union, cast, get_origin, get_type_hints
 
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError
 
@@ -30,6 +30,7 @@ from ....actors.shared import NAME_MAX
 from ....actors.spawned import is_spawned
 from ....actors.topics import Cursor, Inbox, Topic, WhenFull
 from ....actors.verbs import using
+from ...activation.cell import Cell
 from ...activation.context.activation_context import open_transaction
 from ...activation.lifecycle.life import STOPPED_REASONS
 from ...activation.messages.envelope import Envelope
@@ -41,10 +42,6 @@ from ...supervision.spawn_state import spawn_state_of
 from ...supervision.watches.handover_format import KEEP
 from ..queues.kept_topics import KeptInbox, KeptTopic
 from ..shared import Shared
-
-if TYPE_CHECKING:
-    from ...activation.cell import Cell
-
 
 _UNNAMED = re.compile(r"/[0-9a-f]{12}(/|$)")
 """Matches the path of an actor that was spawned without a name, or below such a one."""
