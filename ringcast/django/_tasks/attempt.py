@@ -19,8 +19,9 @@ from ...runtime.jobs.stored_job import StoredFailure, StoredJob
 from ...runtime.workers.dedicated.job_memory import is_repeated_for_memory
 from .._sending import find_sent_job
 from .functions import takes_context
-from .library import base, signals
+from .library import base
 from .results import stored_task, task_result, through_json
+from .signals import signals_named
 
 _HAS_RETURNED = "The task has returned this value, so it is not tried again."
 """The note of an exception that a task's value has caused. Unlike an attribute, it always reaches the node."""
@@ -37,11 +38,11 @@ def attempt_task(backend: Any, queue: str, job_name: str, call: TaskCall) -> Any
     assert current is not None, "only a queue's job calls this"
     task = stored_task(backend, queue, call)
 
-    def announce(signal: str, job: StoredJob) -> Any:
+    def announce(name: str, job: StoredJob) -> Any:
         result = task_result(task, current.id, job)
-        if hasattr(signals, signal):  # The backport 0.7 has no `task_started`.
+        for signal in signals_named(name, type(backend)):
             # A receiver's exception is logged. It must not fail, and so repeat, a task that has done its work.
-            getattr(signals, signal).send_robust(type(backend), task_result=result)
+            signal.send_robust(type(backend), task_result=result)
         return result
 
     running = _running_job(job_name, call, current)

@@ -13,9 +13,10 @@ from ...runtime.jobs.definition import AnyJob
 from ...runtime.jobs.stored_job import StoredJob
 from .._eager import EagerJob
 from .._sending import find_sent_job, is_eager, require_default_transaction, send
-from .library import BaseTaskBackend, ResultDoesNotExist, signals
+from .library import BaseTaskBackend, ResultDoesNotExist
 from .queues import check_queues, jobs_of_backend
 from .results import stored_task, task_result, through_json, update_result
+from .signals import signals_named
 
 
 class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annotations
@@ -69,7 +70,8 @@ class TaskBackend(BaseTaskBackend):  # type: ignore[misc]  # Django has no annot
     def _announce(self, task: Any, id: str, job: StoredJob) -> Any:
         """Send Django's signal ``task_enqueued``, and return the new task's ``TaskResult``."""
         result = task_result(task, id, job)
-        signals.task_enqueued.send(type(self), task_result=result)
+        for signal in signals_named("task_enqueued", type(self)):
+            signal.send(type(self), task_result=result)
         return result
 
     def _run_eagerly(self, task: Any, job: AnyJob, call: TaskCall) -> Any:

@@ -1,7 +1,7 @@
 """The parts of ``django.tasks``, or before Django 6 those of the backport ``django_tasks``.
 
-A project on Django 6 may use both, as Wagtail does. Both decorators ask the backend for its task class, so all tasks,
-results and signals are then Django's own.
+A project on Django 6 may use both, as Wagtail does. Both decorators ask the backend for its task class, so all tasks
+and results are then Django's own.
 
 Wagtail 7.0 and 7.2 pin backports before 0.12, which have other names and fields. The other modules use Django's.
 """

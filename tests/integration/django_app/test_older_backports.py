@@ -100,3 +100,53 @@ except TypeError as error:
     print("refused")
 """
     assert project.script(script).endswith("dumps\nrefused\n")
+
+
+BACKPORTS_RECEIVERS = """
+from django_tasks import signals, task
+from shop.models import Note
+
+def note(signal, task_result, **_):
+    [name] = [name for name, each in vars(signals).items() if each is signal]
+    Note.objects.create(text=f"{name} {task_result.status.name}")
+
+for signal in signals.task_enqueued, signals.task_started, signals.task_finished:
+    signal.connect(note)
+
+@task()
+def double(number):
+    return 2 * number
+"""
+
+
+@pytest.mark.skipif(not IS_DJANGO_6, reason="needs Django 6")
+@pytest.mark.parametrize("version", ["0.10.0", "0.12.0"])
+def test_on_django_6_the_receivers_of_the_backport_are_called(project: Project, version: str) -> None:
+    use_backport(project, version)
+    project.append("shop/doubling.py", BACKPORTS_RECEIVERS)
+    project.migrate()
+    with project.running("manage.py", "ringcast", "up"):
+        project.script("from shop.doubling import double; double.enqueue(2)")
+        project.wait_for_notes("task_enqueued READY", "task_started RUNNING", "task_finished SUCCESSFUL")
+
+
+@pytest.mark.skipif(not IS_DJANGO_6, reason="needs Django 6")
+def test_on_django_6_a_receiver_of_both_signals_and_the_log_hear_of_a_task_once(project: Project) -> None:
+    project.append("shop/settings.py", SETTINGS)
+    project.append("shop/work.py", WORK)
+    project.migrate()
+    script = """
+import logging, sys, django.tasks.signals, django_tasks.signals
+from shop.work import divide
+
+def heard(**_):
+    print("heard")
+
+for name, signals in ("django.tasks", django.tasks.signals), ("django_tasks", django_tasks.signals):
+    signals.task_enqueued.connect(heard)
+    logging.getLogger(name).setLevel("DEBUG")
+    logging.getLogger(name).addHandler(logging.StreamHandler(sys.stdout))
+divide.enqueue(1)
+"""
+    printed = project.script(script)
+    assert (printed.count("heard"), printed.count("enqueued backend")) == (1, 1)
