@@ -609,18 +609,24 @@ class Cluster(IndexAccess, JobAccess):
     async def settled(self, within: float = SETTLED) -> float:
         """Wait until the running nodes hold leases and share a view of exactly these nodes.
 
-        Return the virtual seconds waited. A cluster without a quorum never settles, for example two nodes of which one
-        is powered off, unless it has ``split_brain="store"`` or ``"continue"``.
+        Return the virtual seconds waited. A cluster has not settled while it is removing a member. One without a quorum
+        never settles, for example two nodes of which one is powered off, unless it has ``split_brain="store"`` or
+        ``"continue"``.
 
         Raises:
             AssertionError: After `within` virtual seconds.
         """
 
+        def is_removing(node: ClusterNode) -> bool:
+            state = self.sim.lineage_state_of(node.name)
+            return state is not None and state.is_removing(self.sim.process(node.name).app.boot_time())
+
         def is_settled() -> bool:
             running = self.running
             ids = sorted(node.id for node in running)
             views = [node.node.view for node in running]
-            return all(self.sim.lease_left(node.name) for node in running) and all(
+            # A removal goes on although its cause has healed, and the member keeps its lease meanwhile.
+            return all(self.sim.lease_left(node.name) and not is_removing(node) for node in running) and all(
                 (view.lineage, view.number) == (views[0].lineage, views[0].number)
                 and sorted(member.id for member in view.members) == ids
                 for view in views

@@ -80,6 +80,15 @@ class BrokenPaths:
         since = known.since if known is not None and is_continued else now
         self._paths[ends] = BrokenPath(source, host, evidence, since, now)
 
+    def heard(self, who: Identity) -> None:
+        """Forget that a host was silent. No report says so if its paths have healed, and it would still be removed."""
+        if self._paths:
+            self._paths = {
+                ends: path
+                for ends, path in self._paths.items()
+                if path.host.identity != who or path.evidence is Evidence.BOTH_HEARD
+            }
+
     def choice(self, now: float) -> tuple[Member, BrokenPath] | None:
         """Return the member that the next view should leave out, if any, with a path that is the reason."""
         current = [path for path in self._paths.values() if self._is_current(path, now)]

@@ -307,8 +307,8 @@ class Harness:
         """Report a member that is to leave for a broken path. Reports count for a lease after the path has healed."""
         for name in self.sim.nodes:
             state = self.sim.lineage_state_of(name)
-            if state is not None and state._planner.broken_paths.choice(self.sim.process(name).app.boot_time()):
-                return f"{name} is about to remove one end of a broken path"
+            if state is not None and state.is_removing(self.sim.process(name).app.boot_time()):
+                return f"{name} is about to remove a member"
         return ""
 
     def _missing(self) -> str:

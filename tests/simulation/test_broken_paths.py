@@ -12,6 +12,7 @@ import pytest
 
 from ringcast import Actor, Labels, Node, NodeConfig, props, using
 from ringcast.testing import Cluster, ClusterNode, cluster, run, simulated
+from tests.sick_machines import read_only_disk
 
 KEYS = range(24)
 RECOVERY = 20.0
@@ -167,6 +168,48 @@ async def test_connections_from_before_a_firewall_do_not_let_a_removed_node_back
         await c.resume(2)
         await assert_view_stays(c, 8)
         assert ready(c) == [c.node(0), c.node(1)]
+
+
+def is_heard_by_all(c: Cluster, host: ClusterNode) -> bool:
+    def hears(node: ClusterNode) -> bool:
+        state = c.sim.lineage_state_of(node.name)
+        assert state is not None
+        member = state.view.member(host.id)
+        now = c.sim.process(node.name).app.boot_time()
+        return member is not None and state._tracker.is_heard_within_lease(member, now)
+
+    return all(hears(node) for node in c.nodes if node is not host)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_a_host_that_is_back_before_the_voters_could_remove_it_keeps_its_place(seed: int) -> None:
+    async def story() -> None:
+        async with cluster(4, data_dir="/data") as c:
+            before = c.node(0).node.view
+            with read_only_disk(c, c.node(2)):  # Two votes of four decide nothing.
+                await c.partition([1], [])
+                await asyncio.sleep(RECOVERY)
+                await c.heal()
+                await c.until(lambda: is_heard_by_all(c, c.node(1)), 5, "messages from the host")
+            await asyncio.sleep(5)
+            assert c.node(0).node.view == before
+
+    run(story, seed)
+
+
+@simulated
+async def test_a_cluster_that_has_begun_to_remove_a_member_has_not_settled() -> None:
+    def has_begun() -> bool:
+        state = c.sim.lineage_state_of("node-0")
+        return state is not None and bool(state.voting.voter.frozen)
+
+    async with cluster(3) as c:
+        await c.cut(1, 2)
+        await c.until(has_begun, RECOVERY, "a ballot")
+        await c.heal()
+        await c.settled()
+        await assert_view_stays(c, 5)
 
 
 @pytest.mark.slow

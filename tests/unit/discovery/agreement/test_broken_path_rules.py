@@ -297,6 +297,14 @@ def test_a_silent_host_never_costs_the_reporter_its_place() -> None:
     assert chosen(paths, 12.0) is None
 
 
+@pytest.mark.parametrize(("was_heard", "sender", "unwanted"), [(False, B, None), (False, A, B), (True, B, B)])
+def test_a_silent_host_stays_once_it_is_heard_again(was_heard: bool, sender: Member, unwanted: Member | None) -> None:
+    paths = BrokenPaths(LAN)
+    report(paths, 0.0, 10.0, (A, B), is_heard=was_heard)
+    paths.heard(sender.identity)
+    assert chosen(paths, 10.0) == unwanted
+
+
 def test_the_time_begins_anew_after_a_gap_in_the_reports() -> None:
     paths = BrokenPaths(LAN)
     report(paths, 0.0, 3.0, (A, B))
