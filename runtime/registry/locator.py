@@ -5,7 +5,8 @@ restarting, the query lasts until it has a host. The message is then forwarded, 
 Outgoing messages wait in their routes, on a placeholder link.
 
 Messages to one actor keep their order. So a sender that has learned the location first lets the former node *drain*:
-it sends nothing until that node confirms that all earlier messages have arrived where it passed them on.
+it sends nothing until that node confirms that all earlier messages have arrived where it passed them on. That
+takes long if the actor's node or the registry is slow, so the sender waits as long as the former node answers at all.
 """
 
 import asyncio
@@ -36,7 +37,10 @@ RETRY_DELAY = 0.005
 """Seconds between queries to the leader about an actor that has just left this node."""
 
 DRAIN_TIMEOUT = 1.0
-"""Seconds that a sender waits for a former node. One that has fallen silent must not hold up a healthy actor."""
+"""Seconds that a sender waits for a former node that has fallen silent, which must not hold up a healthy actor."""
+
+DRAIN_PROBE_INTERVAL = 0.2
+"""Seconds between a sender's checks that a former node still answers, while that drains."""
 
 REASON_INTERVAL = 0.5
 """Seconds between the questions why the actors for which messages wait have no node."""
@@ -181,14 +185,23 @@ class Locator:
         return self._draining[route]
 
     async def _drain(self, route: Route, link: PeerLink) -> None:
+        draining = self._host.background(self._ask_to_drain(route, link))
         with contextlib.suppress(RingcastError, TimeoutError):  # the node may be gone
-            async with asyncio.timeout(DRAIN_TIMEOUT):
-                while route.link is link and route.blockers > 1:  # the call would overtake a large message
-                    await self._host.wait_for_view(RETRY_DELAY)
-                await self._node_calls.call(link.peer, rpc.DRAIN_ACTOR(route.actor_class.name, route.key))
+            await asyncio.wait([draining], timeout=DRAIN_PROBE_INTERVAL)
+            while not draining.done():
+                async with asyncio.timeout(DRAIN_TIMEOUT):
+                    await self._node_calls.call(link.peer, rpc.HAS(route.actor_class.name, route.key))
+                await asyncio.wait([draining], timeout=DRAIN_PROBE_INTERVAL)
+        draining.cancel()
         self._draining[route] = False
         self._routes.drained(route, link)
         del self._draining[route]
+
+    async def _ask_to_drain(self, route: Route, link: PeerLink) -> None:
+        with contextlib.suppress(RingcastError):
+            while route.link is link and route.blockers > 1:  # the call would overtake a large message
+                await self._host.wait_for_view(RETRY_DELAY)
+            await self._node_calls.call(link.peer, rpc.DRAIN_ACTOR(route.actor_class.name, route.key))
 
     # ---- routes with an unknown destination ------------------------------------------------------
 

@@ -86,6 +86,34 @@ async def test_direct_messages_do_not_overtake_those_that_the_former_node_passes
             assert await node.run(writer(diary, bytes(size))) == list(range(COUNT))
 
 
+@pytest.mark.parametrize("is_actors_node", [True, False], ids=["the actor's node", "the way to it"])
+@testing.simulated
+async def test_a_sender_waits_for_a_former_node_that_is_held_up_by_something_slow(is_actors_node: bool) -> None:
+    async with testing.cluster(4, data_dir="/data") as cluster:
+        diary, former = await outdated(cluster)
+        owner = cluster.owner(diary)
+        caller = await cluster.add()
+        await cluster.settled()
+        await former.run(lambda node: naming(node, diary, owner.id).take())  # It knows the place, and is connected.
+
+        async def write(node: Node) -> list[int]:
+            ref = naming(node, diary, diary._node)
+            direct = naming(node, diary, owner.id)
+            await direct.take()
+            if is_actors_node:
+                await cluster.block(owner, 1.5)
+            else:
+                await cluster.degrade(former, owner, testing.Quality(1.5, 0.0))
+            await tell(direct.add, 0)  # A node that was blocked reads this connection first.
+            first = submit(ref.add, 1)
+            await asyncio.sleep(0.1)
+            await asyncio.gather(first, ref.add(2))
+            return await ref.take()
+
+        assert await caller.run(write) == [0, 1, 2]
+        await cluster.heal()
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 200_000])
 @testing.simulated(tls=True)
