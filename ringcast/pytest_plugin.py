@@ -9,6 +9,8 @@ Locations that a test sets by argument or environment variable are used unchange
 store even if they belong to different clusters.
 """
 
+from __future__ import annotations  # noqa: TID251 - pytest before 8.4.2 evaluates the annotations of fixtures.
+
 import contextlib
 import inspect
 import os
