@@ -5,6 +5,7 @@ two turns that share the state could not be committed or rolled back separately.
 """
 
 import inspect
+import sys
 from datetime import timedelta
 from types import EllipsisType
 from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast, get_args, get_origin
@@ -194,6 +195,8 @@ def _needs_no_arguments(kind: Any) -> bool:
     """Return whether a state type can be called without arguments."""
     if not callable(kind):
         return False
+    if isinstance(kind, type) and hasattr(kind, "__struct_defaults__"):
+        return _has_all_defaults(kind)
     try:
         parameters = signature(kind).parameters.values()
     except TypeError, ValueError:  # many built-in types have no signature, and need no arguments
@@ -202,3 +205,10 @@ def _needs_no_arguments(kind: Any) -> bool:
         parameter.default is not parameter.empty or parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         for parameter in parameters
     )
+
+
+def _has_all_defaults(struct: Any) -> bool:
+    """Return whether each field of a msgspec Struct has a default. Its signature would evaluate the annotations."""
+    no_default = sys.modules["msgspec"].NODEFAULT
+    defaults = [default for default in struct.__struct_defaults__ if default is not no_default]
+    return len(defaults) == len(struct.__struct_fields__)

@@ -4,6 +4,7 @@ import inspect
 from dataclasses import InitVar, dataclass, field
 from typing import TYPE_CHECKING
 
+import msgspec
 import pytest
 
 from ringcast import Actor, ConfigError, DurableActor, Node, props
@@ -45,6 +46,29 @@ def test_a_state_is_made_without_arguments_whatever_its_annotations_name() -> No
         async def price(self) -> None: ...
 
     assert "price" in actor_type(Shop).messages
+
+
+def test_a_struct_is_a_state_whatever_its_annotations_name() -> None:
+    class Prices(msgspec.Struct):
+        lowest: Decimal | None = None
+        seen: list[Decimal] = []
+
+    class Offer(msgspec.Struct, kw_only=True):
+        lowest: Decimal | None = None
+        price: Decimal
+
+    class Bid(msgspec.Struct):
+        price: Decimal
+
+    class Market(DurableActor[Prices]): ...
+
+    with pytest.raises(TypeError, match="Offer cannot be made without arguments"):
+
+        class Seller(DurableActor[Offer]): ...
+
+    with pytest.raises(TypeError, match="Bid cannot be made without arguments"):
+
+        class Buyer(DurableActor[Bid]): ...
 
 
 def test_a_middleware_names_the_type_of_its_call_for_type_checkers_only() -> None:
