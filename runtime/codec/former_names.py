@@ -4,9 +4,9 @@ A record that lacks a field and has one of its aliases instead was written befor
 as pydantic would take it from JSON. `migrate` still gets the names as they were stored.
 """
 
-import inspect
 import sys
 import weakref
+from annotationlib import Format, get_annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -49,7 +49,7 @@ def _declarations(cls: type[Any], name: str) -> tuple[Any, ...]:
         return (collected[name],)
     for base in cls.__mro__:
         try:
-            if (hint := inspect.get_annotations(base).get(name)) is None:
+            if (hint := get_annotations(base, format=Format.FORWARDREF).get(name)) is None:
                 continue
             if isinstance(hint, str):  # one at a time, because another's names may be missing
                 hint = eval(hint, vars(sys.modules[base.__module__]), dict(vars(base)))

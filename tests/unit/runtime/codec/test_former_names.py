@@ -36,6 +36,13 @@ def test_a_declared_rename_keeps_the_value(head: str, alias: str, quote: str) ->
         assert getattr(usage, "model_fields_set", {"new"}) == {"new"}
 
 
+def test_a_rename_counts_although_another_field_names_an_import_for_type_checkers() -> None:
+    old = release(HEADS[1], "old: int = 0; cost: Missing | None = None")
+    state = saved(old.Usage, old.Usage(7))
+    new = release(HEADS[1], "new: typing.Annotated[int, pydantic.Field(alias='old')] = 0; cost: Missing | None = None")
+    assert loaded(new.Usage, state).new == 7
+
+
 @pytest.mark.parametrize("hint", ["typing.Annotated[int, pydantic.Field(alias='other')]", "'Missing'", "int"])
 def test_an_undeclared_rename_is_still_refused(hint: str) -> None:
     old = release(HEADS[1], "old: int = 0")
