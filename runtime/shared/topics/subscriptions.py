@@ -12,12 +12,14 @@ On a kept topic the position has to follow too. So an actor that names no cursor
 
 import asyncio
 import hashlib
+import inspect
 import itertools
 import json
 import re
 import sys
 from collections.abc import Callable
 from functools import partial
+from types import SimpleNamespace
 from typing import Any, NamedTuple, Union, cast, get_origin, get_type_hints
 
 from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError
@@ -27,6 +29,7 @@ from ....actors.messages import TIMEOUT_MAX
 from ....actors.method_names import own_message
 from ....actors.naming import find_class, travels_by_value, wire_name
 from ....actors.shared import NAME_MAX
+from ....actors.signatures import signature
 from ....actors.spawned import is_spawned
 from ....actors.topics import Cursor, Inbox, Topic, WhenFull
 from ....actors.verbs import using
@@ -410,12 +413,18 @@ def _migrate(place: str, old: Any, schema: int) -> Any:
 
 def _annotated_type(cell: Cell, method: str) -> Any:
     """Return the type of a handler's parameter. It stands in for a topic's type that has no importable name."""
+    function: Any = cell.actor_class.actor.messages[method].function
+    parameters = list(signature(function).parameters.values())[1:]  # without `self`
+    if not parameters or parameters[0].annotation is inspect.Parameter.empty:
+        return object
+
+    # Only this annotation is evaluated, because the others may name imports for type checkers.
+    annotated = SimpleNamespace(__annotations__={"message": parameters[0].annotation})
     try:
-        hints = get_type_hints(cell.actor_class.actor.messages[method].function)
+        hint = get_type_hints(annotated, getattr(inspect.unwrap(function), "__globals__", {}))["message"]
     except NameError, TypeError:
         return object
-    kinds = (hint for name, hint in hints.items() if name != "return")
-    return next((hint for hint in kinds if isinstance(hint, type) or get_origin(hint) is Union), object)
+    return hint if isinstance(hint, type) or get_origin(hint) is Union else object
 
 
 def _matches(terms: Terms, topic: str, method: str | None) -> bool:

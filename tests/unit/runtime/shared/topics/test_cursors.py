@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from ringcast import Actor, DurableActor, Node, StoreError, Topic, props
 from ringcast.testing import cluster, simulated
 from tests.unit.runtime.shared.one_node import on_one_node
+
+if TYPE_CHECKING:
+    from decimal import Decimal
 
 
 @dataclass
@@ -63,6 +66,28 @@ class Audit(DurableActor[list[str]], name="test.Audit"):
         await self.context.subscribe(self.context.topic("mails", New, keep=60, schema=2, migrate=migrate), self.on_mail)
 
     async def on_mail(self, mail: New) -> None:
+        self.state.append(mail.address)
+
+    async def seen(self) -> list[str]:
+        return self.state
+
+
+def unimportable_record() -> Any:
+    @dataclass
+    class Letter:
+        address: str
+
+    return Letter
+
+
+Letter = unimportable_record()
+
+
+class Archive(DurableActor[list[str]], name="test.Archive"):
+    async def open(self) -> None:
+        await self.context.subscribe(self.context.topic("mails", Letter, keep=60), self.on_mail)
+
+    async def on_mail(self, mail: Letter, postage: Decimal | None = None) -> None:
         self.state.append(mail.address)
 
     async def seen(self) -> list[str]:
@@ -155,6 +180,16 @@ async def test_a_resumed_subscription_still_migrates(node: Node) -> None:
     await node.topic("mails", Old, keep=60).publish(Old("ann"))
     await asyncio.sleep(7)
     assert await audit.seen() == ["ann"]
+
+
+@on_one_node
+async def test_a_resumed_subscription_finds_its_type_beside_an_import_for_type_checkers(node: Node) -> None:
+    archive = node.ref(Archive, "main")
+    await archive.open()
+    await node.stop(archive)
+    await node.topic("mails", Letter, keep=60).publish(Letter("ann"))
+    await asyncio.sleep(7)
+    assert await archive.seen() == ["ann"]
 
 
 @on_one_node
