@@ -64,7 +64,9 @@ class JsonType:
         """Raise whatever pydantic raises for a hint that it cannot read."""
         self._has_records = self.may_vary = False
         self._may_have_decimals = False
-        self.core: Any = _rewritten(_adapter(hint).core_schema, self._adapt)
+        adapter = _adapter(hint)
+        adapter.rebuild()  # raises for an undefined name in a record, which pydantic has put off so far
+        self.core: Any = _rewritten(adapter.core_schema, self._adapt)
         self.validator = _compiled(SchemaValidator, self.core)
         self._validators = {(False, False): self.validator}
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
 from ipaddress import IPv4Address
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 from uuid import UUID, uuid4
 
 import httpx
@@ -21,10 +21,13 @@ from pydantic import Base64Bytes, BaseModel, Field, HttpUrl, SecretStr, create_m
 from typing_extensions import TypedDict
 
 import ringcast
-from ringcast import Actor, DurableActor, Node, handler
+from ringcast import Actor, ConfigError, DurableActor, Node, handler
 from ringcast.http import gateway
 from tests.unit.runtime.http.gateway.shop import browser, problem
 from tests.unit.runtime.places import Place, new_cluster
+
+if TYPE_CHECKING:
+    from fractions import Fraction
 
 PICTURE = base64.b64encode(b"\xfb\xff\xbfpng").decode()
 SECRET = {"name": "ann", "password": "hunter2"}
@@ -266,3 +269,15 @@ def test_the_document_names_a_security_scheme_if_users_authenticate() -> None:
     assert gateway(node, [Draft], authenticate=str, authorize=None).document["security"] == [{"user": []}]
     document = gateway(node, [Draft], authenticate=str, authorize=None, security_scheme=key).document
     assert document["components"]["securitySchemes"] == {"user": key}
+
+
+def test_a_refusal_names_the_type_that_a_record_imports_only_for_type_checkers() -> None:
+    @dataclass
+    class Share:
+        part: Fraction
+
+    class Estate(Actor, expose=True):
+        async def bequeath(self, share: Share) -> None: ...
+
+    with pytest.raises(ConfigError, match="bequeath cannot be served over HTTP: name 'Fraction' is not defined"):
+        gateway(Node(), [Estate], authenticate=None, authorize=None)
