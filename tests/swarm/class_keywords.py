@@ -1,4 +1,4 @@
-"""Changes the workload's classes for the switches ``rebalance``, ``max_active`` and ``dropped_parts``."""
+"""Changes classes and limits for the switches ``rebalance``, ``max_active``, ``dropped_parts`` and ``watch_logs``."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from .record import record
 from .workload import actors, pools
 
 _UNUSED_SECONDS = "ringcast.runtime.durable.workflows.actor_workflows.UNUSED_SECONDS"
+_WHOLE_WATCHES_MAX = "ringcast.runtime.supervision.spawn_state.WHOLE_MAX"
 
 
 @contextlib.contextmanager
@@ -29,6 +30,8 @@ def class_keywords() -> Generator[None]:
         if "dropped_parts" in record.on:  # By default, these actors go idle before they would drop their workflows.
             seconds = record.random("dropped_parts").choice([0.002, 0.05])
             stack.enter_context(mock.patch(_UNUSED_SECONDS, seconds))
+        if "watch_logs" in record.on:
+            stack.enter_context(mock.patch(_WHOLE_WATCHES_MAX, 0))
         yield
 
 

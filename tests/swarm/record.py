@@ -109,6 +109,8 @@ class Operation:
     trace: int = 0
     """The id of the trace in which it was made, or 0."""
     is_sampled: bool = False
+    carried: list[int | None] = field(default_factory=list[int | None])
+    """The carried variable's value in each handler or job that it has led to. A `Call` has that in its runs."""
 
     @property
     def is_ok(self) -> bool:
@@ -420,6 +422,15 @@ class Answer(Operation):
 
 
 @dataclass(eq=False, kw_only=True)
+class Question(Operation):
+    """A background call with an idempotency key, which is made again once it has been answered."""
+
+    runs: int = 0
+    replies: list[int] = field(default_factory=list[int])
+    """The number of the run that each reply has come from."""
+
+
+@dataclass(eq=False, kw_only=True)
 class Errand(Operation):
     """A run of a resumable handler."""
 
@@ -608,6 +619,7 @@ class Record:
         self.present: dict[str, str] = {}
         """The process of each entry of the presence whose block is running, by id."""
         self.predictions: dict[int, Computation] = {}
+        self.lessons: dict[int, Computation] = {}
         self.scans: dict[int, Scan] = {}
         self.callouts: dict[int, Callout] = {}
         self.isolated: list[IsolatedProcess] = []
@@ -623,6 +635,7 @@ class Record:
         self.booked_rows: FakeTables[int] = FakeTables()
         self.orders: FakeTables[int] = FakeTables()
         self.answers: dict[int, Answer] = {}
+        self.questions: dict[int, Question] = {}
         self.edits: list[Edit] = []
         self.long_work: dict[int, LongWork] = {}
 

@@ -38,7 +38,9 @@ from .workload import (
     isolated_actors,
     job_functions,
     jobs,
+    lessons,
     long_work,
+    oracles,
     pools,
     rooms,
     runs,
@@ -126,6 +128,8 @@ def _hosts() -> list[str]:
     hosts = [*hosts, callouts.__name__] if "own_node" in record.on else hosts
     hosts = [*hosts, devices.__name__] if "devices" in record.on else hosts
     hosts = [*hosts, pools.__name__] if "pools" in record.on else hosts
+    hosts = [*hosts, lessons.__name__] if "pool_tells" in record.on else hosts
+    hosts = [*hosts, oracles.__name__] if "background_keys" in record.on else hosts
     hosts = [*hosts, rooms.__name__] if "follow" in record.on else hosts
     return [*hosts, jobs.__name__] if "jobs" in record.on else hosts
 

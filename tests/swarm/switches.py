@@ -39,6 +39,7 @@ FEATURES = {
     "lookups": 0.5,  # of the children of "trees"
     "crews": 0.4,  # unnamed children
     "watches": 0.5,
+    "watch_logs": 0.5,  # even a few watches of a spawned actor are stored as a log of changes
     "stops": 0.25,
     "rebalance": 0.4,  # for the spawned actors
     "max_active": 0.3,  # for all classes
@@ -50,6 +51,7 @@ FEATURES = {
     "limiters": 0.3,
     "tasks": 0.3,
     "pools": 0.25,  # with batched
+    "pool_tells": 0.3,  # all the time, to a per_node pool
     "isolate": 0.3,
     "isolated_actors": 0.3,  # among the targets of the calls
     "own_node": 0.3,  # blocking code calls actors
@@ -75,11 +77,12 @@ FEATURES = {
     "scripts": 0.3,  # some nodes join without serving, and some of those serve later
     "long": 0.35,  # work that takes seconds, with and without a timeout of its own
     "background": 0.35,  # handlers, with context.turn and context.cancel
+    "background_keys": 0.3,  # background calls of durable actors are repeated with their idempotency keys
     "kept": 0.4,  # keep_running, create_task and the subscriptions of keyed actors
     "checkpoints": 0.3,
     "ballast": 0.4,  # rows that no chore has business with
     "enter": 0.3,  # activations hold a context manager
-    "carry": 0.3,
+    "carry": 0.3,  # in calls, sent messages and jobs
     "middleware": 0.3,
     "tracing": 0.3,  # some calls are in traces
     "arbiter": 0.3,  # split_brain="store"

@@ -39,6 +39,24 @@ def runs() -> Iterator[Violation]:
             yield Violation("generator-left-open", call)
 
 
+def carried() -> Iterator[Violation]:
+    if "carry" not in record.on:
+        return
+    for way, operations in ("sent", record.transfers), ("enqueued", record.enqueued), ("job", record.function_jobs):
+        for operation in operations.values():
+            if set(operation.carried) - {operation.id}:
+                yield Violation(f"carry:{way}", operation)
+
+
+def stored_replies() -> Iterator[Violation]:
+    # The caller is answered even if the reply cannot be saved, or before a slow save has ended.
+    if record.had("store", *HARSH):
+        return
+    for question in record.questions.values():
+        if len(set(question.replies)) > 1:
+            yield Violation("reply-forgotten", question)
+
+
 def outcomes() -> Iterator[Violation]:
     may_stop = "stops" in record.on or record.had("store", "reset", *HARSH)
     for call in record.calls.values():
@@ -153,4 +171,4 @@ def _waits_for_a_call(name: Name) -> bool:
     return bool(ends) and record.had(*HARSH, "leave") and not any(call.sent > ends[-1] for call in asks)
 
 
-CHECKS = (runs, outcomes, timeouts, order, tells, saves)
+CHECKS = (runs, carried, stored_replies, outcomes, timeouts, order, tells, saves)

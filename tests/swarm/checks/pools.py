@@ -1,4 +1,4 @@
-"""Checks of batched calls to a pool. Sending a call to another actor must break no promise of an ordinary ask."""
+"""Checks of pools. Sending a message to another actor must break no promise of an ordinary ask or tell."""
 
 from __future__ import annotations
 
@@ -18,4 +18,13 @@ def predictions() -> Iterator[Violation]:
             yield Violation("not-sent-ran:pool", prediction)
 
 
-CHECKS = (predictions,)
+def lessons() -> Iterator[Violation]:
+    may_lose_tells = record.was_harsh or record.had("reset")
+    for lesson in record.lessons.values():
+        if len(lesson.runs) > 1:
+            yield Violation("ran-twice:pool", lesson)
+        if lesson.is_ok and not lesson.runs and not may_lose_tells:
+            yield Violation("pool-tell-lost", lesson)
+
+
+CHECKS = (predictions, lessons)

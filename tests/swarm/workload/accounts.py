@@ -10,7 +10,7 @@ from ringcast import Actor, Context, DurableActor, Node, Queue, Topic, handler, 
 
 from ..record import Contents, Edit, Statement, Transfer, record
 from . import traces
-from .actors import TIRELESS, Planned, PlannedFatal
+from .actors import TIRELESS, Planned, PlannedFatal, call_id, carry_id
 from .operations import attempt
 
 ACCOUNTS = range(4)
@@ -51,6 +51,7 @@ class Account(DurableActor[Balance], name="swarm.Account", idle_after=0.5, super
         transfer = record.transfers[id]
         self.state.cents += cents
         self.state.received.append(id)
+        transfer.carried.append(call_id.get())
         transfer.seen.append(traces.seen())
         record.worked()
         if transfer.seconds:
@@ -74,6 +75,7 @@ def account(origin: Node | Context, key: int) -> Account:
 
 class Auditor(Actor):
     async def note(self, id: int) -> None:
+        record.transfers[id].carried.append(call_id.get())
         record.transfers[id].message_ids.append(self.context.message_id)
         record.worked()
 
@@ -91,6 +93,7 @@ async def transfer(node: Node, rng: Random) -> None:
             copy_to=rng.choice(["", "actor", "queue", "topic"]),
         )
         record.transfers[made.id] = made
+        carry_id(made)
         with attempt(made, Planned), traces.traced(made, 3):
             await account(node, source).transfer(made.id)
 

@@ -32,7 +32,7 @@ from ringcast import (
     tell,
 )
 
-from ..record import Life, Name, Run, record
+from ..record import Life, Name, Operation, Run, record
 from . import traces
 
 QUICK = Backoff(0.05, limit=0.5)
@@ -51,6 +51,12 @@ class PlannedFatal(Fatal):
 
 
 call_id: ContextVar[int | None] = ContextVar("call_id", default=None)
+
+
+def carry_id(operation: Operation) -> None:
+    """Let what the running task sends next carry an operation's id."""
+    if "carry" in record.on:
+        call_id.set(operation.id)
 
 
 async def count_runs(call: Call, proceed: Proceed) -> Any:

@@ -13,7 +13,7 @@ from ringcast import Client, Context, Node, handler, tell, using
 
 from ..record import Call, How, Name, record
 from . import actors, traces
-from .actors import LEAVES, Plain, Planned, PlannedFatal, call_id
+from .actors import LEAVES, Plain, Planned, PlannedFatal, carry_id
 from .chats import SavedChat
 from .isolated_actors import Apart, ApartSleepy
 from .operations import ERRORS, TIMEOUT, attempt
@@ -115,8 +115,7 @@ async def send(origin: Origin, rng: Random, target: Name, *, sender: str = "", b
     if "patience" in record.on and call.timeout == TIMEOUT and call.id % 3 == 0:
         call.timeout = math.inf
     record.calls[call.id] = call
-    if "carry" in record.on:
-        call_id.set(call.id)
+    carry_id(call)
     if call.timeout != TIMEOUT:
         ref = using(ref, timeout=call.timeout)
     if call.has_key:

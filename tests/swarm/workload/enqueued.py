@@ -9,7 +9,7 @@ from ringcast import DurableActor, Node, current_run, handler
 
 from ...fake_tables import FakeSession
 from ..record import Enqueued, record
-from .actors import TIRELESS, Planned
+from .actors import TIRELESS, Planned, call_id, carry_id
 from .operations import attempt
 
 REGISTERS = range(3)
@@ -19,6 +19,7 @@ class Register(DurableActor[list[int]], name="swarm.EnqueuedRegister", idle_afte
     async def enter(self, id: int) -> None:
         message = record.enqueued[id]
         record.worked()
+        message.carried.append(call_id.get())
         message.seen_ids.append(self.context.message_id)
         self.state.append(id)
         if message.refusals:
@@ -29,6 +30,7 @@ class Register(DurableActor[list[int]], name="swarm.EnqueuedRegister", idle_afte
     async def enter_in_a_run(self, id: int) -> None:
         run = current_run()
         assert run is not None
+        record.enqueued[id].carried.append(call_id.get())
         record.enqueued[id].seen_ids.append(run.id)
         await self.context.step("enter", self._enter, id)
 
@@ -40,6 +42,7 @@ class Register(DurableActor[list[int]], name="swarm.EnqueuedRegister", idle_afte
 async def _send(node: Node, session: FakeSession[int], rng: Random) -> Enqueued:
     message = Enqueued(key=rng.choice(REGISTERS), begins_run=rng.random() < 0.2, refusals=rng.choice([0, 0, 0, 1]))
     record.enqueued[message.id] = message
+    carry_id(message)
     register = node.ref(Register, message.key)
     with attempt(message):
         method = register.enter_in_a_run if message.begins_run else register.enter

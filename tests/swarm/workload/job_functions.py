@@ -9,6 +9,7 @@ from random import Random
 from ringcast import Backoff, Node, current_job, job
 
 from ..record import FunctionJob, record
+from .actors import call_id, carry_id
 from .jobs import REPAIRED_WITHIN
 from .operations import attempt
 
@@ -17,6 +18,7 @@ from .operations import attempt
 def convert(id: int, failures: int, seconds: float) -> None:
     running = current_job()
     assert running is not None
+    record.function_jobs[id].carried.append(call_id.get())
     running.enqueue(report, id, running.attempt)
     time.sleep(seconds)
     if running.attempt <= failures:
@@ -32,6 +34,7 @@ def spread(id: int, failures: int) -> None:
 async def report(id: int, by_attempt: int) -> None:
     running = current_job()
     assert running is not None
+    record.function_jobs[id].carried.append(call_id.get())
     record.function_jobs[id].follow_ups[running.id] = by_attempt
     record.worked()
 
@@ -48,19 +51,25 @@ def quick(id: int) -> None:
     """Succeed at once in a worker process, and so pass the slot on. Like `brief`, it is its own follow-up."""
     running = current_job()
     assert running is not None
+    record.function_jobs[id].carried.append(call_id.get())
     time.sleep(0.02)
     record.function_jobs[id].follow_ups[running.id] = running.attempt
 
 
+def _planned(failures: int, delay: float) -> FunctionJob:
+    planned = FunctionJob(failures=failures, delay=delay)
+    record.function_jobs[planned.id] = planned
+    carry_id(planned)
+    return planned
+
+
 async def enqueue(node: Node, rng: Random) -> None:
     if rng.random() < 0.5:
-        planned = FunctionJob(failures=0, delay=0)
-        record.function_jobs[planned.id] = planned
+        planned = _planned(failures=0, delay=0)
         with attempt(planned):
             await node.enqueue(brief, planned.id, rng.choice([0, 0.3]))
         return
-    planned = FunctionJob(failures=rng.choice([0, 0, 1, 2]), delay=rng.choice([0, 2]))
-    record.function_jobs[planned.id] = planned
+    planned = _planned(failures=rng.choice([0, 0, 1, 2]), delay=rng.choice([0, 2]))
     with attempt(planned):
         await node.enqueue(convert.using(delay=planned.delay), planned.id, planned.failures, rng.choice([0, 0.3]))
 
@@ -68,8 +77,7 @@ async def enqueue(node: Node, rng: Random) -> None:
 async def enqueue_burst(node: Node, rng: Random) -> None:
     """Enqueue enough jobs that the ring gives some of them to a busy worker."""
     for _ in range(3):
-        planned = FunctionJob(failures=rng.choice([0, 0, 0, 1]), delay=0)
-        record.function_jobs[planned.id] = planned
+        planned = _planned(failures=rng.choice([0, 0, 0, 1]), delay=0)
         with attempt(planned):
             await node.enqueue(spread, planned.id, planned.failures)
 
@@ -78,8 +86,7 @@ async def enqueue_backlog(node: Node, rng: Random) -> None:
     """Enqueue more jobs at once than there are processes, so that the later ones start early."""
 
     async def enqueue_one() -> None:
-        planned = FunctionJob(failures=0, delay=0)
-        record.function_jobs[planned.id] = planned
+        planned = _planned(failures=0, delay=0)
         with attempt(planned):
             await node.enqueue(quick, planned.id)
 
