@@ -91,6 +91,11 @@ class TellReceipts:
         self._timer = None
         self._send_request()
 
+    @property
+    def has_unconfirmed(self) -> bool:
+        """Whether the peer has yet to confirm a tell that was written."""
+        return bool(self._not_requested) or any(self._requested)
+
     def confirmed(self) -> None:
         """Take a receipt: forget the tells that the oldest outstanding request covers."""
         if self._requested:
