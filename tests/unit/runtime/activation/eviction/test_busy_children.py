@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from ringcast import Actor, ChildSpec, DurableActor, Labels, Node, RoundRobin, Supervisor, props, tell, using
+from ringcast import Actor, ChildSpec, DurableActor, Labels, Node, RoundRobin, Supervisor, props, submit, tell, using
 from ringcast.testing import Quality, cluster, simulated
 
 HERE = [__name__]
@@ -147,3 +147,24 @@ async def test_the_tells_of_a_turn_that_is_saved_after_a_leave_go_to_the_remaini
         await asyncio.sleep(1)
         await c.leave(1)
         await c.until(lambda: sorted(finished) == list(range(4)), 20, "all tells have run")
+
+
+@simulated
+async def test_a_leaving_node_tells_the_other_actors_of_a_per_node_pool_once_its_own_has_ended() -> None:
+    async def call(node: Node) -> int:
+        pool = await node.pool(props(Model), per_node=1, route=RoundRobin())
+        await asyncio.sleep(1)
+        await pool.answer(-1, 0)
+        holding = submit(node.ref(Model, key).answer, -2, 3)  # This keeps the node in its drain.
+        await asyncio.sleep(0.1)
+        leaving = asyncio.create_task(node.leave())
+        for number in range(20):
+            await tell(pool.answer, number, 0)
+            await asyncio.sleep(0.1)
+        await asyncio.gather(holding, leaving)
+        return len(node.dead_letters)
+
+    async with cluster(3, hosts=HERE) as c:
+        key = next(key for key in range(100) if c.owner(c.ref(Model, key)) is c.node(2))
+        assert await c.node(2).run(call) == 0
+        assert sorted(finished) == list(range(-2, 20))
