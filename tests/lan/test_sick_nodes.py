@@ -96,8 +96,11 @@ async def test_draining_the_sick_node_as_advised_ends_the_fault(size: int, disk_
     async with storeless_cluster(size, data_dir="/data") as c:
         dimmer = await dimmer_on(c.node(0))
         with disk_fault(c, c.node(1)):
-            with pytest.raises(CallError, match=f"ringcast drain {c.node(1).id}"):
+            # A disk that hangs gives no error to pass on, so its own node's log has the advice.
+            hangs = disk_fault is hanging_disk
+            with pytest.raises(CallError, match="time limit" if hangs else f"ringcast drain {c.node(1).id}"):
                 await dimmer.save(1)
+            assert not hangs or set(logged(c, "ringcast drain")) == {c.node(1).name}
             assert len(c.node(0).members) == size
             leaving = asyncio.create_task(c.leave(1))
             await c.until(lambda: len(c.node(0).members) < size and c.node(0).has_lease, 90, "the sick node has left")
