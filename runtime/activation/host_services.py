@@ -15,6 +15,7 @@ from ringcast.errors import NOT_SENT, NodeStopped
 from ringcast.logger import get_logger
 
 from ...discovery.transport.sockets import UNREAD_SECONDS
+from ..codec.tensors import note_release_before
 from ..flow.scheduler import Scheduler
 from ..flow.slices import SlicedWork, run_slice
 from ..logs.recent import RecentLog
@@ -171,6 +172,7 @@ class HostServices:
     def end(self, why: str) -> None:
         """Mark the node as ended, which makes `wait_for_view` raise from now on."""
         self.ended = why
+        note_release_before(self, False)  # Until 0.14. Later nodes of this process may be in other clusters.
         self._view_changed.set()
 
     async def stop_background(self, max_wait: float = 0.0) -> None:

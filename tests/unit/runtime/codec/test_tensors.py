@@ -7,11 +7,13 @@ import pickle
 import sys
 from pathlib import Path
 from typing import Any
+from weakref import WeakSet
 
 import pytest
 
-from ringcast import CodecError
-from ringcast.runtime.codec import deferred_imports, pickles
+from ringcast import CodecError, Node
+from ringcast.runtime.activation.placement import hosted_classes
+from ringcast.runtime.codec import deferred_imports, pickles, tensors
 from ringcast.runtime.codec.extensions import Code
 from ringcast.runtime.transport.tensor_gate import TensorGate
 from tests.unit.runtime.codec.samples import FakeRef, extension, make_codec
@@ -22,6 +24,7 @@ TENSOR = extension(Code.TENSOR, ["torch.bfloat16", [1, 2], True, b"1234"])
 @pytest.fixture
 def without_torch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "torch", None)
+    monkeypatch.setattr(tensors, "_nodes_beside_release_before", WeakSet[object]())  # simulated kills leave nodes there
 
 
 @pytest.mark.usefixtures("without_torch")
@@ -32,6 +35,16 @@ def test_a_tensor_is_passed_on_unchanged_and_cannot_be_used() -> None:
     assert codec.pack(tensor) == codec.pack(codec.copy(tensor)) == codec.pack(pickle.loads(pickled)) == TENSOR
     with pytest.raises(AttributeError, match="PyTorch is not installed"):
         tensor.tolist()
+
+
+@pytest.mark.usefixtures("without_torch")
+async def test_tensors_are_pickled_only_while_a_node_is_beside_0_12(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hosted_classes, "THIS_RELEASE", 99)  # so that the node itself counts as old
+    codec = make_codec(allow_pickle=True)
+    tensor = codec.unpack(TENSOR)
+    async with Node(discovery=[], store="memory:") as node:
+        assert codec.pack(tensor) != TENSOR
+    assert codec.pack(tensor) == TENSOR, f"although {node} has stopped"
 
 
 @pytest.mark.usefixtures("without_torch")
