@@ -15,11 +15,12 @@ import operator
 import pickle
 import sys
 from annotationlib import Format, ForwardRef, get_annotations
-from types import CellType, FunctionType, ModuleType
+from types import FunctionType, ModuleType
 from typing import Any, cast
 
 import cloudpickle
 
+from ringcast.interpreter.annotate_functions import annotates_method, with_used_class_attributes
 from ringcast.interpreter.lazy_imports import new_placeholder, target_of
 from ringcast.legacy.class_paths import FORMER_MODULES
 
@@ -34,23 +35,6 @@ def _with_string_annotations(function: FunctionType) -> FunctionType:
         setattr(copy, name, getattr(function, name))
     copy.__annotations__ = get_annotations(function, format=Format.STRING)
     return copy
-
-
-def _annotates_method(function: FunctionType) -> bool:
-    """Return whether a function evaluates a method's annotations. `functools.update_wrapper` gives it to a wrapper."""
-    return function.__name__ == "__annotate__" and "__classdict__" in function.__code__.co_freevars
-
-
-def _with_used_class_attributes(annotate: FunctionType) -> FunctionType:
-    """Return a copy of a method's ``__annotate__`` that refers only to those attributes of the class that it names.
-
-    The original refers to all of them, and some cannot be pickled, such as the registry of an abstract class.
-    """
-    code = annotate.__code__
-    cells = dict(zip(code.co_freevars, annotate.__closure__ or (), strict=True))
-    attributes = cells["__classdict__"].cell_contents
-    cells["__classdict__"] = CellType({name: attributes[name] for name in code.co_names if name in attributes})
-    return FunctionType(code, annotate.__globals__, closure=tuple(cells.values()))
 
 
 def _imported_name(value: object) -> str | None:
@@ -83,8 +67,8 @@ class ByValuePickler(cloudpickle.Pickler):  # type: ignore[misc]
         if (target := target_of(obj)) is not None:
             return new_placeholder, tuple(target)
         if isinstance(obj, FunctionType):
-            if _annotates_method(obj) and reduce(obj) is not NotImplemented:
-                return reduce(_with_used_class_attributes(obj))
+            if annotates_method(obj) and reduce(obj) is not NotImplemented:
+                return reduce(with_used_class_attributes(obj))
             try:
                 return reduce(obj)
             except Exception:  # an annotation can raise anything; an unrelated error recurs for the copy

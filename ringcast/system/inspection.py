@@ -21,7 +21,7 @@ import threading
 import time
 from typing import NamedTuple
 
-from ..interpreter.frames import frames_of_thread
+from ..interpreter.frames import frames_of_thread, line_of
 
 CAN_SAMPLE = sys.platform == "linux"
 """Whether a process may read another one's memory and processor time without special rights."""
@@ -123,7 +123,7 @@ class InspectedWorker:
         if sampler:
             allow_sampler(sampler)
         frames = frames_of_thread(threading.main_thread().ident or 0)
-        lines = (f'  File "{one.f_code.co_filename}", line {one.f_lineno} in {one.f_code.co_name}\n' for one in frames)
+        lines = (f'  File "{file}", line {line} in {function}\n' for file, line, function in map(line_of, frames))
         text = "".join(("\n", *lines)).encode(errors="backslashreplace")[:STACK_BYTES]
         begin = self._start + _HEAD_BYTES
         self._memory[begin : begin + len(text)] = text

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from ringcast._timing.clock import monotonic
 from ringcast.errors import RingcastError
+from ringcast.interpreter.code_objects import file_of, written_name
 from ringcast.system.child import calling
 from ringcast.system.inspection import CAN_SAMPLE, allow_sampler
 
@@ -112,8 +113,9 @@ class NodeProfiler:
         for decorated, kind, name in functions:
             function = inspect.unwrap(decorated)
             if code := getattr(function, "__code__", None):
-                depth = str(function.__module__).count(".") + 1 + code.co_filename.endswith("__init__.py")
-                by_key[function_key(code.co_filename, code.co_qualname, depth)].add((kind, name or code.co_qualname))
+                file, written = file_of(code), written_name(function)
+                depth = str(function.__module__).count(".") + 1 + file.endswith("__init__.py")
+                by_key[function_key(file, written, depth)].add((kind, name or written))
         # Code that several share, such as a decorator's without `functools.wraps`, stands for none of them.
         return {key: found.pop() for key, found in by_key.items() if len(found) == 1}
 

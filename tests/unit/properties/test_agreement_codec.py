@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from annotationlib import Format, get_annotations
 from typing import Any, get_args
 
 import pytest
@@ -62,8 +63,8 @@ parts: dict[str, st.SearchStrategy[Any]] = {
 @settings(max_examples=30)
 @given(data=st.data())
 def test_messages_round_trip(kind: type[Any], data: st.DataObject) -> None:
-    fields = kind.__dataclass_fields__.values()
-    message = kind(*(data.draw(parts[field.type]) for field in fields))
+    written = get_annotations(kind, format=Format.STRING)
+    message = kind(*(data.draw(parts[written[name]]) for name in kind.__dataclass_fields__))
     envelope = MembershipPacket(MemberClaim("me", "me:1", 3), message)
     codec = MembershipCodec("test")
     assert codec.decode(codec.encode(envelope)) == envelope
