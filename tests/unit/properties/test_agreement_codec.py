@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from annotationlib import Format, get_annotations
+from collections import ChainMap
 from typing import Any, get_args
 
 import pytest
@@ -63,7 +64,7 @@ parts: dict[str, st.SearchStrategy[Any]] = {
 @settings(max_examples=30)
 @given(data=st.data())
 def test_messages_round_trip(kind: type[Any], data: st.DataObject) -> None:
-    written = get_annotations(kind, format=Format.STRING)
+    written = ChainMap(*(get_annotations(cls, format=Format.STRING) for cls in kind.__mro__))
     message = kind(*(data.draw(parts[written[name]]) for name in kind.__dataclass_fields__))
     envelope = MembershipPacket(MemberClaim("me", "me:1", 3), message)
     codec = MembershipCodec("test")
