@@ -104,7 +104,8 @@ def actors(operator: Operator) -> None:
 
 @case("profile")
 def profile(operator: Operator) -> None:
-    assert not operator.json("profile --seconds 1")["silent"]
+    # The command asks each node for the outcome twice a second, also while the sampler starts.
+    assert not operator.json("profile --seconds 1", requests=10)["silent"]
 
 
 @case("logs")
