@@ -331,9 +331,9 @@ async def test_large_messages_take_turns_at_their_sender(monkeypatch: pytest.Mon
         most = 0
         expect = connections.Connection.expect
 
-        def counted(self: connections.Connection, number: int, lengths: list[int]) -> None:
+        def counted(self: connections.Connection, *announcement: Any) -> None:
             nonlocal most
-            expect(self, number, lengths)
+            expect(self, *announcement)
             most = max(most, sum(bulk.size for bulk in self._incoming.values()))
 
         monkeypatch.setattr(connections.Connection, "expect", counted)
