@@ -16,6 +16,12 @@ def test_every_promise_has_a_bug() -> None:
     assert {bug.kind.partition(":")[0] for bug in BUGS} == set(PROMISES)
 
 
+def test_every_bug_names_code_that_exists() -> None:
+    for bug in BUGS:
+        with pytest.MonkeyPatch.context() as patch:
+            bug.plant(patch)  # raises `AttributeError` after a method has been renamed
+
+
 @pytest.mark.parametrize(
     "bug", [pytest.param(bug, id=bug.kind, marks=() if bug.kind in QUICK else pytest.mark.slow) for bug in BUGS]
 )
