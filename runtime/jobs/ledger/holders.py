@@ -181,7 +181,7 @@ class JobHolders:
         for token in sorted(holder.jobs.keys() - exchange.tokens):
             await self._end_attempt(self._items[holder.jobs[token]], AttemptResult(QUEUED))
 
-    async def _end_attempt(self, job: JobRecord, result: AttemptResult) -> None:
+    async def _end_attempt(self, job: JobRecord, result: AttemptResult, *, is_lost: bool = False) -> None:
         jobs = self._jobs
         node, token = self.grants[job.id]
         holder = self._head.holders[node]
@@ -203,7 +203,8 @@ class JobHolders:
                 jobs.enter(job, WAITING, PAUSE_WITHOUT_CODE)
         elif result.status == QUEUED and len(self._head.aside) < ASIDE_MAX:
             self._head.waiting_times.add(job.stamp)
-            self._head.aside[job.id] = HAD_ITS_TURN
+            may_have_begun = is_lost or bool(result.times)  # Otherwise a pause holds it back, like those in the lines.
+            self._head.aside[job.id] = HAD_ITS_TURN if may_have_begun else jobs.now + PATIENCE
             self._items.save(job)  # It may have lost a node, and the head alone would cause no write.
         elif result.status == QUEUED:
             jobs.hand_back(job)
@@ -274,7 +275,7 @@ class JobHolders:
             job.losses += 1
             job.lost_nodes += 1
             if job.losses < LOSSES_MAX or token in holder.cancelled:
-                await self._end_attempt(job, AttemptResult(QUEUED))
+                await self._end_attempt(job, AttemptResult(QUEUED), is_lost=True)
             else:
                 self.revoke(job)
                 job.count_start(token)
