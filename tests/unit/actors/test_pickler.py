@@ -1,4 +1,4 @@
-"""What `ByValuePickler` sends of annotations."""
+"""Functions and classes that are pickled by value keep their annotations."""
 
 import abc
 import functools
