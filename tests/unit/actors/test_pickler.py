@@ -1,4 +1,4 @@
-"""Functions and classes that are pickled by value keep their annotations."""
+"""Pickling the annotations of a method by value does not take its whole class along."""
 
 import abc
 import functools
