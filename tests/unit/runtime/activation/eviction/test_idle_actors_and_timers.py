@@ -124,7 +124,22 @@ class Early(Actor):
     async def nothing(self) -> None: ...
 
 
+class Late(Sleeper, idle_after=0.1):
+    async def on_stop(self, reason: str) -> None:
+        await super().on_stop(reason)
+        self.context.after(0, self.set, 7)
+        self.context.every(0.01, self.set, 7)
+        await asyncio.sleep(0.05)
+
+
 # ---- idleness ------------------------------------------------------------------------------------
+
+
+@in_virtual_time()
+async def test_a_timer_of_on_stop_does_not_bring_the_actor_back(place: Place) -> None:
+    await place.node.ref(Late, "s").set(5)
+    await asyncio.sleep(5)
+    assert gates.seen == ["start", "stop: idle"]
 
 
 @in_virtual_time()
