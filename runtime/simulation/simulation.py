@@ -341,7 +341,7 @@ class Simulation:
         return machine
 
     async def start(self, name: str, **options: Any) -> Node:
-        """Start a node on an idle machine, and return the node once it is a member.
+        """Start a node on an idle machine, and return the node once it is a member. If that fails, its process ends.
 
         Args:
             name: The machine's name.
@@ -365,7 +365,12 @@ class Simulation:
             node = self._nodes[name] = SimulatedNode(self, process, **options)
             await node.start()
 
-        await process.spawn(begin())
+        try:
+            await process.spawn(begin())
+        except Exception:
+            if not process.has_ended:
+                self.kill(name)
+            raise
         return self._nodes[name]
 
     async def connect(self, name: str, nodes: Iterable[str], **options: Any) -> Client:

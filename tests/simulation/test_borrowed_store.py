@@ -313,7 +313,6 @@ async def test_a_hub_that_returns_with_another_store_is_refused() -> None:
         await c.leave(hub)
         with pytest.raises(ConfigError, match="stop all nodes first"):
             await c.start(hub, store=MemoryStore())
-        await c.kill(hub)
         await c.start(hub)
         assert await c.node(1).run(read_all) == [[1]] * len(KEYS)
 

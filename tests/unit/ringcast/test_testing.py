@@ -13,6 +13,7 @@ from ringcast import (
     ActorStopped,
     CallTimeout,
     ChildSpec,
+    ConfigError,
     Labels,
     MemberLost,
     NodeConfig,
@@ -136,6 +137,18 @@ async def test_a_node_may_start_with_options_of_its_own() -> None:
         await c.start(1, labels={"gpu": "1"})
         assert await waiting == 1
         assert c.owner(cart) is c.node(1)
+
+
+@simulated
+async def test_a_node_whose_start_fails_is_not_running_and_can_start_again() -> None:
+    async with cluster(2) as c:
+        await c.leave(1)
+        with pytest.raises(ConfigError, match="port"):
+            await c.start(1, listen="127.0.0.2:none")
+        assert list(c.running) == [c.node(0)]
+        await c.start(1)
+        await c.settled()
+        assert len(c.node(0).members) == 2
 
 
 @simulated

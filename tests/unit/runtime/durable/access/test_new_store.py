@@ -32,7 +32,6 @@ def test_nodes_that_all_stopped_at_once_start_on_another_store(count: int, retur
             assert [await cluster.ref(Count, key).add() for key in range(10)] == [1] * 10
             with pytest.raises(ConfigError, match="give all nodes the same"):
                 await cluster.add()
-            await cluster.kill(cluster.nodes[-1])
 
     testing.run(main, seed)
 
@@ -43,6 +42,5 @@ async def test_one_node_that_returns_with_another_store_is_refused() -> None:
         await cluster.power_off(0)
         with pytest.raises(ConfigError, match="give all nodes the same"):
             await cluster.start(0, store=MemoryStore())
-        await cluster.kill(0)
         await cluster.settled()
         assert [await cluster.ref(Count, key).add() for key in range(10)] == [1] * 10
