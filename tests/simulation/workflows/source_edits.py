@@ -161,12 +161,12 @@ class SourceTrial:
         await self._restart()
         reasons = await self._run_until_quiet()
 
-        await self.c.leave(0)
-        for key, reason in reasons.items():
-            self._free(cases[key], reason)
-        await self._restart()
-        later_reasons = await self._run_until_quiet()
+        later_reasons = await self._deploy_remedies(reasons, self._free)
         statuses = await self._statuses()
+        if later_reasons:
+            flows = {key: case.flow for key, case in cases.items()}
+            later_reasons = await self._deploy_remedies(later_reasons, self._free_from_second_edit)
+            statuses |= {key: new for key, new in (await self._statuses()).items() if cases[key].flow is not flows[key]}
 
         for key, case in cases.items():
             if statuses[key] in ENDED and all(program is case.versions[0] for program in case.executed):
@@ -219,6 +219,14 @@ class SourceTrial:
         entries = [entry.values for entry in self.c.sim.log if entry.event == "a run cannot go on"]
         return {entry["actor"].split("'")[1]: entry["error"] for entry in entries}
 
+    async def _deploy_remedies(self, reasons: dict[str, str], remedy: Callable[[Case, str], None]) -> dict[str, str]:
+        """Change the code of the blocked runs, and return the reasons of those that are blocked afterwards."""
+        await self.c.leave(0)
+        for key, reason in reasons.items():
+            remedy(cases[key], reason)
+        await self._restart()
+        return await self._run_until_quiet()
+
     def _free(self, case: Case, reason: str) -> None:
         """Bring the other release back. After a harmless edit, half of the runs get the error's lines instead."""
         lines = tuple(re.findall(r"self\.context\.is_recorded\('[^']*'\)", reason))
@@ -228,6 +236,15 @@ class SourceTrial:
             case.use(case.versions[-1], lines)
         else:
             case.use(case.versions[-2])
+
+    def _free_from_second_edit(self, case: Case, reason: str) -> None:
+        """An error names the first edit that a run meets. Two kinds of edits can show only once that is mended."""
+        dropped_wait = re.match(r"its history has the (?:sleep|until) ('[^']*')", reason)
+        if case.program is case.versions[-1] and "was added to a loop" in reason:
+            case.use(case.versions[-2])
+        elif self.way == "rollout and rollback" and case.program is case.versions[1] and dropped_wait:
+            # The rollback came before the run had got to the wait that takes this one's place.
+            case.use(case.program, (f"self.context.is_recorded({dropped_wait[1]})",))
 
     def _harm(self, case: Case, status: str | None) -> Iterator[str]:
         """A repeat is one effect under two idempotency keys."""

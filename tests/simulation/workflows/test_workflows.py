@@ -142,6 +142,12 @@ def test_no_edit_of_source_repeats_a_step_and_a_check_foresees_each_block(seed: 
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("chosen_seed", [8071, 8115])
+def test_a_run_that_meets_two_edits_is_freed_by_each_error_in_turn(chosen_seed: int) -> None:
+    assert not source_edits.tally_of(range(chosen_seed, chosen_seed + 1)).violations
+
+
+@pytest.mark.slow
 def test_a_look_ahead_that_guesses_is_caught(monkeypatch: Patch) -> None:
     monkeypatch.setattr(Placeholder, "__bool__", return_false)
     assert any("repeat" in dict(source_edits.tally_of(range(seed, seed + 1)).violations) for seed in range(5))
