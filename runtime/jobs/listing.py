@@ -31,7 +31,7 @@ from .ledger.head import SECOND, LedgerHead
 from .ledger.items import LedgerItems
 from .ledger.keys import COUNTED_LISTS, RECORD, JobList, first_stamp_in, is_job_id, list_position
 from .ledger.lines import BLOCK_MAX
-from .ledger.records import ENDED, FAILED, QUEUED, WAITING, JobRecord, decode
+from .ledger.records import QUEUED, WAITING, JobRecord, decode
 
 if TYPE_CHECKING:
     from ..activation.host import Host
@@ -84,13 +84,13 @@ def matches(selector: RunSelector, job: FoundJob, *, is_loose: bool = False) -> 
     """Return whether a job meets all conditions of a selector. See `RunIndex.select` for `is_loose`."""
     record = job.record
     if is_loose and selector.error is not None:
-        if record.error is None or not selector.is_mentioned_in(record.error):
+        if not any(map(selector.is_mentioned_in, filter(None, (record.final_error, record.error)))):
             return False
         selector = selector._replace(error=None)
-    has_error = record.status in ENDED or (record.status == WAITING and selector.includes_attempts)
+    error = record.error if record.status == WAITING and selector.includes_attempts else record.final_error
     return (
         selector.matches_start(JOB_HANDLER, record.began)
-        and selector.matches_state(job.status, record.error if has_error else None, has_ended=record.ended is not None)
+        and selector.matches_state(job.status, error, has_ended=record.ended is not None)
         and (selector.group is None or record.group in map(group_digest, _groups_shown_as(selector.group)))
     )
 
@@ -134,7 +134,7 @@ class JobListing:
         """Yield the results of `Node.runs`; see `newest_jobs`."""
         async for _, job in newest_jobs([self], status, place, limit):
             record = job.record
-            error = record.error if record.status == FAILED else None
+            error = record.final_error
             cursor = run_cursor(self.function, place_of(record))
             yield FoundRun(
                 record.id, JOB_HANDLER, *ids_of(record), job.status, record.began, record.ended, error, cursor

@@ -77,7 +77,7 @@ class JobRequests:
         record = job.record
         has_failed_attempt = record.status in (QUEUED, WAITING) and record.error is not None
         return self._common_fields(job) | {
-            "error": record.error if record.status == FAILED else None,
+            "error": record.final_error,
             "place": place_of(record),
             "attempt": record.tries if has_failed_attempt else 0,
             "attempt_error": record.error if has_failed_attempt else None,
@@ -129,7 +129,7 @@ class JobRequests:
         steps = job.steps()
         answer = self._common_fields(job) | {
             "now": self._host.wall_clock.now(),
-            "failure": record.error if record.status in (FAILED, BLOCKED) else None,
+            "failure": record.error if record.status == BLOCKED else record.final_error,
             "step_count": len(steps),
             "steps": steps,
             "approvals": [],
@@ -168,7 +168,7 @@ class JobRequests:
             "status": job.status,
             "began": record.began,
             "is_cancelled": False,
-            "error": record.error if record.status == FAILED else None,
+            "error": record.final_error,
             "step_count": len(steps),
             "steps": steps,
         }

@@ -7,6 +7,8 @@ from typing import Any, Final, NamedTuple, Self, cast
 
 import msgpack
 
+from ringcast.errors import RunCancelled
+
 from ....actors.run_handle import RunStatus
 from .keys import NO_GROUP, JobList
 
@@ -23,6 +25,8 @@ INLINE_BYTES = 1024
 
 ATTEMPTS_KEPT = 5
 """Of how many attempts the times are kept: the first, and the latest."""
+
+_CANCELLATION = f"{RunCancelled.__module__}:{RunCancelled.__name__}: the job was cancelled"
 
 _msgpack = cast("Any", msgpack)  # msgpack has no type annotations
 
@@ -152,6 +156,13 @@ class JobRecord:
     def ended(self) -> float | None:
         """The Unix time of its end. A failed job that waits for an operator has none."""
         return self.stamp / 1e6 if self.status in ENDED and self.due is not None else None
+
+    @property
+    def final_error(self) -> str | None:
+        """The text of the exception that has ended it. For a cancelled job, that is not the `error` of an attempt."""
+        if self.status == CANCELLED:
+            return _CANCELLATION
+        return self.error if self.status == FAILED else None
 
     @property
     def exception(self) -> str:

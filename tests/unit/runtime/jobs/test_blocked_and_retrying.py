@@ -182,3 +182,24 @@ async def test_a_job_is_no_longer_counted_however_its_wait_ends() -> None:
         await asyncio.sleep(PAUSE)
         assert (await job_counts(c, mail))["retrying"] == stored_entries(c) == 0
         assert await statuses(c) == ["cancelled", "done", "failed"]
+
+
+@pytest.mark.parametrize("user", ["delayed", "retrying"])
+@simulated
+async def test_the_error_of_a_cancelled_job_is_its_cancellation(user: str) -> None:
+    errors["retrying"] = ConnectionError("down")
+    async with cluster(1) as c:
+        run = await c.enqueue(mail.using(delay=PAUSE) if user == "delayed" else mail, user)
+        await asyncio.sleep(20)
+        await run.cancel()
+        [found] = [found async for found in c.runs(mail)]
+        assert str(found.error).startswith("ringcast.errors:RunCancelled: ")
+
+        async def as_operator(node: Any) -> None:
+            requests = node._parts.jobs.oversight.requests(mail.name)
+            assert (await requests.listed({"select": {"error": "ConnectionError"}}))["runs"] == []
+            [row] = (await requests.listed({"select": {"error": "RunCancelled"}}))["runs"]
+            assert row["error"] == (await requests.shown(row))["failure"] == found.error
+            assert (await requests.listed({"select": {"error": "runcancelled"}, "is_loose": True}))["runs"] == [row]
+
+        await c.running[0].run(as_operator)
