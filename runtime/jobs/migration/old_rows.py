@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any, cast
 
+from ringcast._error_phrases import CANCELLED_BY_ACTOR
 from ringcast.errors import MAYBE_EXECUTED, RunCancelled, StaleActivation, VersionConflict
 from ringcast.legacy.job_rows import OldJob, OldJobRow
 
@@ -53,7 +54,7 @@ class OldRows:
     def __init__(self, store: RemovingStore) -> None:
         self._store = store
         self.codec = codec_without_node()
-        cancelled = mark_final(RunCancelled("the job was cancelled", certainty=MAYBE_EXECUTED))
+        cancelled = mark_final(RunCancelled(f"the job {CANCELLED_BY_ACTOR}", certainty=MAYBE_EXECUTED))
         self._cancellation = stored_error(cancelled, OWNER, self.codec, 1 << 20)
 
     async def claim(self, row: str) -> Claimed:

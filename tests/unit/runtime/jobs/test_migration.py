@@ -15,10 +15,13 @@ import pytest
 from click.testing import CliRunner
 
 from ringcast import Backoff, DurableActor, Every, Node, RunHandle, StoreError, handler, job, start, using
+from ringcast._error_phrases import CANCELLED_BY_ACTOR
 from ringcast.errors import NOT_SENT
 from ringcast.runtime.cli.store import store as commands
 from ringcast.runtime.durable.rows.row_names import row_id
+from ringcast.runtime.durable.workflows.history.keys import OUTCOME, archive_item
 from ringcast.runtime.jobs.ledger.keys import ledger_row
+from ringcast.runtime.jobs.ledger.records import decode
 from ringcast.runtime.jobs.migration.downgrade import downgrade
 from ringcast.testing import Cluster, cluster, simulated
 from tests.simulation.jobs.operating import set_paused
@@ -174,6 +177,17 @@ async def test_a_new_job_reads_no_old_row_once_all_have_moved(monkeypatch: pytes
         await enqueue(c, work.using(idempotency_key="k"), "new")
         assert await outcome(c, id) == ("done", "old")
         assert not [row for row in asked if row.startswith('["moving.')]
+
+
+@simulated
+async def test_the_release_before_recognises_the_error_of_a_cancelled_job() -> None:
+    async with cluster(1) as c:
+        run = await c.enqueue(work.using(delay=500), "cancelled")
+        await run.cancel()
+        await roll_back(c)
+        items = dict(await c.sim.store.items(row_id(work.name, run.id), "", 100))
+        _, message, *_ = decode(items[archive_item(run.id, OUTCOME)])
+        assert CANCELLED_BY_ACTOR in message  # Its gateway answers 409 for that, and otherwise 500.
 
 
 @simulated
