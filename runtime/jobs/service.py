@@ -11,7 +11,7 @@ from ringcast._timing.clock import monotonic
 from ringcast._timing.delays import delays
 from ringcast.errors import NOT_SENT, CallError, CodecError, ConfigError, RingcastError, Unreachable
 
-from ...actors.actor import actor_type
+from ...actors.actor import ActorType, actor_type
 from ...actors.job_target import JOB_HANDLER, is_job_class
 from ...actors.naming import travels_by_value
 from ...discovery.partitions.ring import key_hash, partition_of
@@ -159,6 +159,14 @@ class JobService(Service):
         hosts = (one for one in host.members.values() if name in one.hosts and release_of(one) >= THIS_RELEASE)
         leaving = (member.id for member in hosts if member.leaving)
         return next(leaving, host.node_id if name in self.runners and self.runners[name].attempts else None)
+
+    def is_only_on_old_nodes(self, actor: ActorType) -> bool:
+        """Return whether all hosts of a function run 0.12, so that its jobs are runs of workflows. Until 0.14."""
+        classes = self.host.classes
+        if not classes.has_old_members:
+            return False
+        actor_class = classes.of(actor)
+        return not classes.has_ledger(actor_class) and self.owner_of(actor_class) is None
 
     async def ask_once(self, actor_class: HostedClass, method: rpc.LedgerMethod, args: list[Any]) -> Any:
         """Call the method of `JobLedger` that an RPC stands for, or raise `RingcastError`."""

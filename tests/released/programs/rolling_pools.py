@@ -90,6 +90,13 @@ async def enqueue(label: str, delay: float = 0) -> str:
     return (await node.enqueue(glue.using(delay=delay), label)).id
 
 
+async def listed() -> list[dict[str, str]]:
+    """Return the statuses of `glue`'s jobs by their ids, from `Node.runs` and from the command."""
+    command = [sys.executable, "-m", "ringcast", "runs", "list", glue.name, "--json", "--node", node.address, "--timeout", str(PATIENCE)]
+    said, _ = await (await asyncio.create_subprocess_exec(*command, stdout=PIPE)).communicate()
+    return [{run.id: run.status async for run in node.runs(glue)}, {run["id"]: run["status"] for run in json.loads(said)["runs"]}]
+
+
 async def members(count: int) -> None:
     await becomes(lambda: len(node.members), count, "the number of members")
 
@@ -145,6 +152,10 @@ async def roll(checkouts: dict[str, str], url: str, nodes: dict[str, Any]) -> No
     await have_run("glue holds")
     for label in ("waits 1", "waits 2"):
         await ask(nodes["old glue"], "enqueue", label)
+    by_old, _ = await ask(nodes["old glue"], "listed")
+    assert Counter(by_old.values()) == {"done": 8, "running": 1, "queued": 2}, by_old
+    by_new = await ask(nodes["new cut"], "listed")
+    assert by_new == [by_old] * 2, f"a new node lists other jobs than their old host: {by_new}"
     await launch("new glue")
     await ask(nodes["new glue"], "enqueue", "waits 3")
     await asyncio.sleep(2)
