@@ -133,7 +133,7 @@ def downgrade(address: str | None, cluster: str, as_json: bool) -> None:
     with _refusing(), contextlib.closing(ProgressLine()) as line:
         asyncio.run(_require_store(_store_at(address, cluster)))
         chosen = unopened_store(address, cluster)
-        counts = asyncio.run(write_back(chosen, lambda function, jobs: line.show(function, f"jobs: {jobs:,}")))
+        counts = asyncio.run(write_back(chosen, lambda function, jobs: line.show(function, f"jobs so far: {jobs:,}")))
     if as_json:
         print_json({"store": chosen.name, "functions": len(counts), "jobs": counts.total()})
     else:
