@@ -5,8 +5,11 @@ restarting, the query lasts until it has a host. The message is then forwarded, 
 Outgoing messages wait in their routes, on a placeholder link.
 
 Messages to one actor keep their order. So a sender that has learned the location first lets the former node *drain*:
-it sends nothing until that node confirms that all earlier messages have arrived where it passed them on. That
-takes long if the actor's node or the registry is slow, so the sender waits as long as the former node answers at all.
+it sends nothing until that node confirms that all earlier messages have arrived where it passed them on. It waits as
+long as that node is a connected member, and so no longer than its messages would if it had not learned the location.
+
+Rejected: a time limit for the drain. A former node that has stalled passes its messages on when it continues, and they
+would then start after later ones.
 """
 
 import asyncio
@@ -15,7 +18,7 @@ import itertools
 from collections.abc import Set
 from typing import TYPE_CHECKING, Any
 
-from ringcast.errors import NOT_SENT, ActorStopped, CallError, RingcastError, Unreachable
+from ringcast.errors import NOT_SENT, ActorStopped, CallError, CallTimeout, RingcastError, Unreachable
 
 from ...actors.ref import display
 from ..activation.messages.envelope import Envelope
@@ -35,12 +38,6 @@ if TYPE_CHECKING:
 
 RETRY_DELAY = 0.005
 """Seconds between queries to the leader about an actor that has just left this node."""
-
-DRAIN_TIMEOUT = 1.0
-"""Seconds that a sender waits for a former node that has fallen silent, which must not hold up a healthy actor."""
-
-DRAIN_PROBE_INTERVAL = 0.2
-"""Seconds between a sender's checks that a former node still answers, while that drains."""
 
 REASON_INTERVAL = 0.5
 """Seconds between the questions why the actors for which messages wait have no node."""
@@ -106,6 +103,22 @@ class Locator:
         if self._held.get((actor_class.name, key)) is held:
             self._release(actor_class, key, where)
 
+    def fenced(self) -> None:
+        """Refuse the messages that are held for peers. These have removed this node, and sent later ones past it."""
+        for (name, key), held in list(self._held.items()):
+            of_peers = [envelope for link, envelope, _, _ in held if link is not None]
+            held[:] = [message for message in held if message[0] is None]
+            if not held:
+                del self._held[name, key]
+            for envelope in of_peers:
+                uncharge(envelope)
+                self._host.refuse(envelope, key, self._not_passed_on(display(name, key), envelope.message.name))
+
+    def _not_passed_on(self, actor: str, method: str) -> Unreachable:
+        node = self._host.node_id
+        why = f"{actor}.{method} was not begun: node {node} was declared lost before it had passed the message on"
+        return Unreachable(f"{why}; send it again", certainty=NOT_SENT, actor=actor, method=method, node=node)
+
     def hand_over(self) -> None:
         """Stop looking actors up, because this node is about to leave the view, and no leader would answer it then."""
         self._has_handed_over = True
@@ -156,7 +169,7 @@ class Locator:
         member = self._host.members.get(node)
         if member is not None:
             self._registry.locations.learn(name, key, member.identity)
-            self._routes.location_changed(name, key)
+            self._routes.follow(name, key)
 
     async def _on_drain(self, name: str, key: Any) -> None:
         """Return once the messages that have come here for an actor have reached its node."""
@@ -175,8 +188,7 @@ class Locator:
 
     def keeps(self, route: Route, link: PeerLink) -> bool:
         """Return whether a route stays on its former link for now, sending nothing, until `RouteTable.drained`."""
-        member = self._host.members.get(link.peer)
-        if not link.is_up or member is None or member.leaving:
+        if not self._can_drain(link):
             return False
         if route not in self._draining:
             self._draining[route] = True
@@ -184,24 +196,25 @@ class Locator:
             self._host.background(self._drain(route, link))
         return self._draining[route]
 
+    def _can_drain(self, link: PeerLink) -> bool:
+        member = self._host.members.get(link.peer)
+        return link.is_up and member is not None and not member.leaving
+
     async def _drain(self, route: Route, link: PeerLink) -> None:
-        draining = self._host.background(self._ask_to_drain(route, link))
-        with contextlib.suppress(RingcastError, TimeoutError):  # the node may be gone
-            await asyncio.wait([draining], timeout=DRAIN_PROBE_INTERVAL)
-            while not draining.done():
-                async with asyncio.timeout(DRAIN_TIMEOUT):
-                    await self._node_calls.call(link.peer, rpc.HAS(route.actor_class.name, route.key))
-                await asyncio.wait([draining], timeout=DRAIN_PROBE_INTERVAL)
-        draining.cancel()
+        async def ask() -> TryAgain | None:
+            if route.blockers > 1:
+                return TryAgain()  # The call would overtake a large message.
+            await self._node_calls.call(link.peer, rpc.DRAIN_ACTOR(route.actor_class.name, route.key))
+            return None
+
+        def is_needed() -> bool:
+            return route.link is link and self._can_drain(link)
+
+        with contextlib.suppress(RingcastError):  # the node may be gone
+            await self._node_calls.repeat(ask, RETRY_DELAY, while_=is_needed, despite=CallTimeout)
         self._draining[route] = False
         self._routes.drained(route, link)
         del self._draining[route]
-
-    async def _ask_to_drain(self, route: Route, link: PeerLink) -> None:
-        with contextlib.suppress(RingcastError):
-            while route.link is link and route.blockers > 1:  # the call would overtake a large message
-                await self._host.wait_for_view(RETRY_DELAY)
-            await self._node_calls.call(link.peer, rpc.DRAIN_ACTOR(route.actor_class.name, route.key))
 
     # ---- routes with an unknown destination ------------------------------------------------------
 

@@ -167,8 +167,7 @@ class CallRecovery:
         if route.node is not None and routes.has_registry:
             # A spawned actor has moved, and later messages are to go straight to its new node.
             routes.locations.learn(route.actor_class.name, route.key, member.identity)
-            routes.location_changed(route.actor_class.name, route.key)
-            routes.resolve_or_fail(route)  # now, so that the former node has drained before the next message
+            routes.follow(route.actor_class.name, route.key)
 
     def peer_gone(self, link: PeerLink) -> None:
         """Resend or fail the calls that were forwarded to a member which was removed while it was not connected."""

@@ -15,12 +15,15 @@ from ringcast import (
     Actor,
     ActorStopped,
     Client,
+    Local,
     Node,
+    NodeConfig,
     Unreachable,
     props,
     submit,
     tell,
     testing,
+    using,
 )
 
 COUNT = 300
@@ -125,26 +128,77 @@ async def test_a_clients_messages_keep_their_order_through_any_gateway(size: int
             assert await client.run(writer(diary, bytes(size))) == list(range(COUNT))
 
 
-@pytest.mark.slow
-@pytest.mark.thorough
+async def tell_through_a_frozen_node(cluster: testing.Cluster, fault: str, seconds: float) -> float:
+    """Tell 0 to 2, of which 1 reaches the former node after it has frozen. Return the seconds until an ask ends."""
+    diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", on=Local())
+    former = cluster.node(1)
+    hint = former.id
+    caller = await cluster.add(config=NodeConfig(ask_timeout=3.0))
+    await cluster.settled()
+    await cluster.degrade(caller, former, testing.Quality(0.1, 0.0))
+    handled.clear()
+
+    async def write(node: Node) -> float:
+        ref = using(naming(node, diary, hint), timeout=60.0)
+        await tell(ref.add, 0)
+        while not handled:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+        await tell(ref.add, 1)
+        await (cluster.block(former, seconds) if fault == "block" else cluster.pause(former))
+        began = cluster.now
+        await asyncio.sleep(0.5)
+        await ref.add(2)
+        return cluster.now - began
+
+    await cluster.degrade(former, caller, testing.Quality(0.05, 0.0))  # The second tell leaves before the news comes.
+    took = await caller.run(write)
+    if fault == "pause":
+        await cluster.resume(former)
+    await asyncio.sleep(seconds)
+    await cluster.heal()
+    await cluster.settled()
+    return took
+
+
+@pytest.mark.parametrize("seconds", [2.0, 8.0], ids=["briefly", "beyond the timeout of a call"])
 @testing.simulated
-async def test_a_former_node_that_is_frozen_holds_up_no_call_for_long() -> None:
-    async with testing.cluster(4, data_dir="/data") as cluster:
-        diary, home = await outdated(cluster)
+async def test_no_message_overtakes_those_in_a_former_node_whose_loop_is_blocked(seconds: float) -> None:
+    async with testing.cluster(3) as cluster:
+        took = await tell_through_a_frozen_node(cluster, "block", seconds)
+        assert handled == [0, 1, 2]
+        assert took < seconds + 1
+
+
+@testing.simulated
+async def test_a_paused_former_node_holds_up_a_sender_until_it_is_removed_and_then_passes_nothing_on() -> None:
+    async with testing.cluster(3) as cluster:
+        took = await tell_through_a_frozen_node(cluster, "pause", 5.0)
+        assert handled == [0, 2]
+        assert sum("was not begun" in letter.reason for letter in cluster.node(1).dead_letters) == 1
+        assert took < 10
+
+
+@pytest.mark.parametrize("is_told", [True, False])
+@testing.simulated
+async def test_a_former_node_that_freezes_after_its_drain_holds_up_no_call(is_told: bool) -> None:
+    async with testing.cluster(3) as cluster:
+        diary: Any = await cluster.node(0).spawn(props(Diary), name="diary", on=Local())
+        former = cluster.node(1)
+        hint = former.id
         caller = await cluster.add()
-        await cluster.degrade(
-            cluster.owner(diary), caller, testing.Quality(0.05, 0.0)
-        )  # the caller learns the place first
+        await cluster.settled()
+        await cluster.degrade(cluster.node(0), caller, testing.Quality(0.01, 0.0))  # The place comes before the reply.
 
         async def call(node: Node) -> float:
-            ref = naming(node, diary, diary._node)
-            await ref.add(1)
-            await cluster.block(home, 8.0)
+            ref = naming(node, diary, hint)
+            await (tell(ref.add, 1) if is_told else ref.add(1))
+            await asyncio.sleep(0.1)
+            await cluster.block(former, 3.0)
             began = cluster.now
             await ref.add(2)
             return cluster.now - began
 
-        assert await caller.run(call) < 1.5
+        assert await caller.run(call) < 0.1
 
 
 async def tell_during_a_leave(cluster: testing.Cluster, *, has_hosted: bool, is_client: bool) -> list[int]:
