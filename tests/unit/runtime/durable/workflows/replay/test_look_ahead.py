@@ -401,3 +401,33 @@ async def test_a_look_ahead_for_another_tasks_step_clears_no_renaming_behind_a_c
         await deploy(c, partial(script, charge="charge", has_audit=True, has_log=True))
         assert acts == ["pack", "charge", "ship", "audit", "log"]
         assert [run.status async for run in c.runs(Trip)] == ["waiting"]
+
+
+@pytest.mark.parametrize("has_own_tasks", [False, True])
+@pytest.mark.parametrize("seconds", [1, 100])
+@simulated()
+async def test_an_added_step_that_hangs_ends_by_a_timeout_that_looks_like_a_recorded_one(
+    seconds: float, has_own_tasks: bool
+) -> None:
+    async def give_up_on(trip: Trip, name: str) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await trip._do(name, 100_000)
+
+    async def script(trip: Trip, names: tuple[str, ...]) -> None:
+        for name in names:
+            await (asyncio.create_task(give_up_on(trip, name)) if has_own_tasks else give_up_on(trip, name))
+        await trip._wait("pay")
+        await trip._do("charge")
+        await trip._wait("end")
+        await trip._do("mail")
+
+    use(partial(script, names=("quote",)))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(seconds + 1)
+        for note in ("pay", "end"):  # The second replay has the added step in its history.
+            await deploy(c, partial(script, names=("audit", "quote")))
+            await c.ref(Trip, 1).note(note)
+            await asyncio.sleep(2 * seconds + 30)
+        assert acts == ["quote", "audit", "charge", "mail"]
