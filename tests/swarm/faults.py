@@ -152,10 +152,10 @@ class Faults:
             ends_it = kind in ("leave", "kill", "power")
             if kind == "join" or (ends_it and staying <= FEWEST):
                 if down or ("join" in kinds and len(c) < self._most):
-                    faults.append(self._join(delay, down.pop() if down else None))
+                    faults.append(self.join(delay, down.pop() if down else None))
             elif ends_it:
                 staying -= 1
-                faults.append(self._end_node(delay, kind, node))
+                faults.append(self.end_node(delay, kind, node))
             elif kind == "flap":
                 faults.append(self._flap(delay, node))
             elif kind == "disk":
@@ -167,7 +167,7 @@ class Faults:
                 faults.append(self._harm(delay, kind, node, other, rng.choice([0.3, 1.5, 3.0, 7.0])))
         return faults
 
-    async def _join(self, delay: float, node: ClusterNode | None) -> None:
+    async def join(self, delay: float, node: ClusterNode | None) -> None:
         await asyncio.sleep(delay)
         c = self._c
         self._joins += 1
@@ -201,7 +201,7 @@ class Faults:
             await node.run(partial(_serve_later, rng.uniform(0, 3)))
         await node.run(start_load)
 
-    async def _end_node(self, delay: float, kind: str, node: ClusterNode) -> None:
+    async def end_node(self, delay: float, kind: str, node: ClusterNode) -> None:
         await asyncio.sleep(delay)
         c, process = self._c, process_of(node)
         record.faults.append(Fault(c.now, kind, node.name))
@@ -212,7 +212,7 @@ class Faults:
         if is_borrowed(record.on) and node is c.nodes[0]:  # It has the store, so it must return.
             seconds = record.random("lender", c.now).choice([0.1, 3.0, 7.0])
             record.faults.append(Fault(c.now, "store", other="its lender is away", seconds=seconds))
-            await self._join(seconds, node)
+            await self.join(seconds, node)
 
     async def _lose_store(self, delay: float, kind: str, node: ClusterNode, seconds: float) -> None:
         """Cut a node off from the store; or for a takeover, all others from the store and from that node."""

@@ -451,6 +451,91 @@ class Errand(Operation):
     """What the survey has found of it, in its own actor and in another."""
 
 
+class Step(NamedTuple):
+    """A step in the code of a `RedeployedRun`."""
+
+    kind: str
+    names: tuple[str, ...]
+    """The names that it has had, of which the last is its present one."""
+
+    @property
+    def work(self) -> str:
+        """What it does, under any name."""
+        return self.names[0]
+
+
+@dataclass(eq=False, kw_only=True)
+class RedeployedRun(Operation):
+    """A run whose code is changed by deployments."""
+
+    code: list[list[Step]]
+    """As it is deployed now. The steps of one group go side by side."""
+    is_repaired: bool = False
+    """Whether the code asks for the former names of its steps too."""
+    asked_for: set[str] = field(default_factory=set[str])
+    done: set[str] = field(default_factory=set[str])
+    """The work whose result has returned to the handler."""
+    repeated: list[str] = field(default_factory=list[str])
+    has_ended: bool = False
+
+    @property
+    def is_owed(self) -> bool:
+        return self.is_ok and not self.has_ended
+
+    @property
+    def has_met_a_former_name(self) -> bool:
+        return any(self.asked_for.intersection(step.names[:-1]) for group in self.code for step in group)
+
+
+class PoolRestart(NamedTuple):
+    """How many actors of a pool each process had, before and after the end of a node."""
+
+    hosts: list[str]
+    """The other processes that could take them."""
+    before: Counter[str]
+    after: Counter[str]
+
+
+@dataclass(eq=False, kw_only=True)
+class Note(Operation):
+    """A tell to an actor that moves."""
+
+    due: float | None
+    """When it has to be there, if it is sent during a fault of a node that it should not pass."""
+    arrivals: list[tuple[int, float]] = field(default_factory=list[tuple[int, float]])
+    """The step and the time of each start of its handler."""
+
+
+@dataclass(eq=False, kw_only=True)
+class CrashingRead(Operation):
+    """A read_only call that crashes the first processes which run it, but never its caller's."""
+
+    crashes: int
+    processes: list[str] = field(default_factory=list[str])
+    doomed: list[str] = field(default_factory=list[str])
+    """The machines whose processes are yet to be killed."""
+
+
+class TypeChange(NamedTuple):
+    """A stored value with its annotations in two releases, all as source code."""
+
+    old: str
+    value: str
+    new: str
+    converted: str | None
+    """The `repr` of what the new release has to read, or None if it has to refuse the value."""
+
+
+@dataclass(eq=False, kw_only=True)
+class Retyping(Operation):
+    """A read of a stored value, after a deployment that has changed its type or after the rollback."""
+
+    change: TypeChange
+    place: str
+    expected: str | None
+    found: str | None = None
+
+
 @dataclass(eq=False, kw_only=True)
 class Addition(Operation):
     """The addition of its own id to a tally, which answers with the new length."""
@@ -640,6 +725,7 @@ class Record:
         self.long_work: dict[int, LongWork] = {}
 
         self.errands: dict[int, Errand] = {}
+        self.redeployed_runs: dict[int, RedeployedRun] = {}
         self.additions: list[Addition] = []
         self.findings: list[tuple[str, object, object]] = []
         """Each query of an index, with what it has found and what it had to find."""
@@ -648,6 +734,13 @@ class Record:
         self.check_ins: list[Name] = []
         """The actors with a check-in that no successful visit has followed."""
         self.erasures: list[Erasure] = []
+
+        self.replica_homes: dict[str, str] = {}
+        """By key: the process in which each actor of the episodes' pool has last started."""
+        self.pool_restarts: list[PoolRestart] = []
+        self.notes: list[Note] = []
+        self.crashing_read: CrashingRead | None = None
+        self.retypings: list[Retyping] = []
 
         self.open_spans: dict[int, OpenSpan] = {}
         self.traces_with_spans: set[int] = set()

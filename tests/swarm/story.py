@@ -15,11 +15,12 @@ from tests.borrowing import simulated_lending
 from . import bare_lan, checks
 from .checks.promises import Violation
 from .class_keywords import class_keywords
+from .episodes import Episodes
 from .faults import STORE_DELAY, Faults, drawn_weight, first_size
 from .lasting_faults import lasting_faults
 from .probes import even_loads_for_few_hosts, probes
 from .record import record
-from .switches import BACKLOG, BARE_LAN, LASTING, OVERLOAD, SURGES, is_borrowed
+from .switches import BACKLOG, BARE_LAN, EPISODES, LASTING, OVERLOAD, SURGES, is_borrowed
 from .workload import (
     accounts,
     actors,
@@ -34,6 +35,7 @@ from .workload import (
     echoes,
     ends,
     enqueued,
+    episode_actors,
     isolated,
     isolated_actors,
     job_functions,
@@ -42,6 +44,7 @@ from .workload import (
     long_work,
     oracles,
     pools,
+    redeployed,
     rooms,
     runs,
     supervision,
@@ -121,6 +124,8 @@ def _hosts() -> list[str]:
     hosts = [*HOSTS, checkpoints.__name__] if "checkpoints" in record.on else HOSTS
     hosts = hosts if record.on.isdisjoint(LASTING) else [*hosts, echoes.__name__]
     hosts = hosts if record.on.isdisjoint(SURGES) else [*hosts, surges.__name__]
+    hosts = hosts if record.on.isdisjoint(EPISODES) else [*hosts, episode_actors.__name__]
+    hosts = [*hosts, redeployed.__name__] if "redeployed" in record.on else hosts
     hosts = [*hosts, crews.__name__] if "crews" in record.on else hosts
     hosts = [*hosts, isolated.__name__] if "isolate" in record.on else hosts
     hosts = [*hosts, isolated_actors.__name__] if "isolated_actors" in record.on else hosts
@@ -197,10 +202,12 @@ async def _load(c: Cluster, seconds: float) -> None:
         await client.run(start_load)
     if OVERLOAD in record.on:
         await c.node(0).run(surges.tell_many)
-    await Faults(c, seconds, _config()).run()
+    faults = Faults(c, seconds, _config())
+    await faults.run()
     await lasting_faults(c)
     if OVERLOAD in record.on:
         await surges.burst(c)
+    await Episodes(c, faults, _config()).run()
     record.is_loading = False
 
 
@@ -229,4 +236,5 @@ async def _rest(c: Cluster) -> None:
     record.worked()
     while is_busy() and c.now < end:  # noqa: ASYNC110
         await asyncio.sleep(1)
+    await redeployed.repair_and_wait(c)
     await c.settled()

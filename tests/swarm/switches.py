@@ -62,6 +62,7 @@ FEATURES = {
     "follow": 0.3,  # a stored list, from every node
     "presence": 0.3,
     "runs": 0.35,  # resumable handlers
+    "redeployed": 0.3,  # deployments add, move and rename the steps of running workflows
     "dropped_parts": 0.5,  # actors drop their unused workflows at once, and then meet old keys, erasure and expiry
     "jobs": 0.3,  # concurrency=
     "pauses": 0.4,  # of the queue of "jobs"
@@ -120,10 +121,14 @@ OVERLOAD, BACKLOG = "overload", "backlog"
 SURGES = (OVERLOAD, BACKLOG)
 """More calls, and more stored work, than a node can do at once; see `workload.surges`."""
 
+ROLLING_RESTART, MOVED_TELLS, CRASHING_READ, RETYPED = "rolling_restart", "moved_tells", "crashing_read", "retyped"
+EPISODES = {ROLLING_RESTART: 0.25, MOVED_TELLS: 0.3, CRASHING_READ: 0.15, RETYPED: 0.3}
+"""The probability of each series of faults; see `episodes`. Crashes are rare, because checks allow more after one."""
+
 BARE_LAN = "bare_lan"
 """The switch for a second run, with the default settings and no store; see `bare_lan`."""
 
-SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *SURGES, *LASTING, BARE_LAN)
+SWITCHES = (*FEATURES, *HARSH, *PLANNED, *LIGHT, DATE, TOGETHER, *SURGES, *LASTING, *EPISODES, BARE_LAN)
 
 
 def is_borrowed(on: frozenset[str]) -> bool:
@@ -134,5 +139,5 @@ def is_borrowed(on: frozenset[str]) -> bool:
 def drawn(seed: int) -> frozenset[str]:
     """Return the switches that a seed turns on."""
     harshness = Random(seed).choice([0.1, 0.2, 0.4])
-    chances = FEATURES | dict.fromkeys(HARSH, harshness) | dict.fromkeys((*LASTING, *SURGES), 0.25)
+    chances = FEATURES | EPISODES | dict.fromkeys(HARSH, harshness) | dict.fromkeys((*LASTING, *SURGES), 0.25)
     return frozenset(name for name in SWITCHES if Random(f"{seed} {name}").random() < chances.get(name, 0.35))

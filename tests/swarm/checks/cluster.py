@@ -26,6 +26,8 @@ WITHOUT_MAJORITY = 12.0
 SEARCHES_PER_ERASURE = 2
 
 PLANNED = re.compile("Planned|too many restarts|GeneratorExit|hang_as_planned ran for longer|hosts swarm.Nowhere")
+OF_DEPLOYMENTS = re.compile(r"a run cannot go on actor='swarm.Voyage|swarm.Shelf\d.* does not load")
+"""Refusals that have checks of their own."""
 OF_THE_STORE = re.compile("StoreError|StaleActivation|VersionConflict")
 CUT_OFF = re.compile(
     r"process of (Sensor .*|Device .*|\S+:Apart\S+) was stopped: node \w+ (has lost its lease|was declared lost)"
@@ -120,6 +122,8 @@ def errors() -> Iterator[Violation]:
         if _blames_a_faulty_node(text, entry.now):
             continue
         if OF_THE_DISK.search(text) and record.had("disk"):
+            continue
+        if OF_DEPLOYMENTS.search(text):
             continue
         if CUT_OFF.search(text) and record.was_harsh:
             continue

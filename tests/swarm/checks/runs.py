@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator
 
-from ..record import Errand, record
+from ..record import Operation, record
 from .promises import Violation
 
 
@@ -25,9 +25,9 @@ def ends() -> Iterator[Violation]:
                 yield Violation("step-count:lost", errand)
 
 
-def _is_misdated(errand: Errand) -> bool:
+def _is_misdated(run: Operation) -> bool:
     """Return whether a run may have got a deadline while the date was ahead, which is then not due for as long."""
-    return max(record.date_steps(errand.sent, record.now), default=0) > 0
+    return max(record.date_steps(run.sent, record.now), default=0) > 0
 
 
 def steps() -> Iterator[Violation]:
@@ -45,4 +45,12 @@ def steps() -> Iterator[Violation]:
             yield Violation("message-id:step", errand)
 
 
-CHECKS = (ends, steps)
+def deployments() -> Iterator[Violation]:
+    for run in record.redeployed_runs.values():
+        if run.repeated:
+            yield Violation("step-repeated:redeployed", run)
+        if run.is_owed and not _is_misdated(run):
+            yield Violation("run-blocked", run)
+
+
+CHECKS = (ends, steps, deployments)

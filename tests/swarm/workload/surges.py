@@ -111,6 +111,12 @@ async def burst(c: Cluster) -> None:
     await working
 
 
+async def wait_for_sound_connections() -> None:
+    """Wait until TCP has ended the connections that it will give up because of a fault which has healed."""
+    if any(_has_just_healed(fault) for fault in record.faults):
+        await asyncio.sleep(UNACKNOWLEDGED)
+
+
 async def tell_many(node: Node) -> None:
     """Tell so many actors twice that most of them wait for their turns while the faults begin."""
     for number, key in itertools.product(range(2), range(2 * KEYS)):
