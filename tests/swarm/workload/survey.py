@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from ringcast import Client, Node, tell
 from ringcast.testing import Cluster, Quality
 
-from ..record import record
+from ..record import Name, record
 from . import accounts, beacons, chats, ends, enqueued, rooms, runs, shared, tables, tallies
 from .calls import ref_of
 from .operations import ERRORS
@@ -57,6 +57,13 @@ def _asking(what: object) -> Iterator[None]:
         record.survey.unanswered.append(f"{what} from {record.here()} at {record.now:.3f}: {error!r}")
 
 
+def _fills_a_local_mailbox(target: Name) -> bool:
+    """Return whether an actor is on this node, isolated and has a small mailbox. Tells then rightly wait for room."""
+    if target.kind != "ApartSleepy":
+        return False
+    return [life.process for life in record.lives if life.name == target][-1] == record.here()
+
+
 async def _probe(origin: Node | Client) -> None:
     """See whether every actor answers, and takes half a window of tells without waiting for the network."""
     if isinstance(origin, Node) and "trees" in record.on:
@@ -67,7 +74,7 @@ async def _probe(origin: Node | Client) -> None:
             continue
         with _asking(target):
             await ref.ping()
-            if "bursts" in record.on and not target.is_durable:
+            if "bursts" in record.on and not target.is_durable and not _fills_a_local_mailbox(target):
                 await asyncio.sleep(0.1)
                 began = record.now
                 for count in range(256):
