@@ -12,8 +12,15 @@ import psutil
 
 def machine() -> str:
     """Describe the hardware and software, without identifying the machine."""
+    return f"{interpreter()}, {machine_without_interpreter()}"
+
+
+def interpreter() -> str:
+    return f"{platform.python_implementation()} {platform.python_version()}"
+
+
+def machine_without_interpreter() -> str:
     parts = [
-        f"{platform.python_implementation()} {platform.python_version()}",
         *(f"{name} {version(name)}" for name in ("uvloop", "msgpack")),
         f"{platform.system()} {platform.machine()}",
         f"{os.cpu_count()} cores{_processor()}",

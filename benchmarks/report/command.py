@@ -22,7 +22,7 @@ from typing import NamedTuple
 from benchmarks.calls.peers import DURABLE_PEERS, PAGE_PEERS, PEERS, QUIX, RAY, ROOT, Peer
 from benchmarks.footprint.environment import DJANGO
 from benchmarks.harness import page
-from benchmarks.harness.machine import machine
+from benchmarks.harness.machine import interpreter, machine_without_interpreter
 from benchmarks.jobs.command import PEERS as JOB_PEERS
 from benchmarks.servers import postgresql_server
 from ringcast import __version__, run
@@ -110,7 +110,7 @@ def _version(software: str) -> str:
 
 def _caption(name: str, is_quick: bool) -> str:
     table = TABLES[name]
-    software = [f"ringcast {__version__} at {_commit()}"]
+    software = [f"ringcast {__version__} at {_commit()}", interpreter()]
     software += [f"{peer.name.removesuffix('-queue')} {peer.version}" for peer in table.peers]
     software += [f"{one} {_version(one)}" for one in table.software]
     command = f"page {name}{' --quick' if is_quick else ''}"
@@ -120,7 +120,8 @@ def _caption(name: str, is_quick: bool) -> str:
 
 def _describe_machine() -> str:
     build = "the same optimized build" if is_optimized() else "the same build"
-    return page.paragraph(f"All Python processes ran {build} of {machine()}.")
+    python = f"All Python processes of a table ran {build} of the Python in its caption"
+    return page.paragraph(f"{python}, with {machine_without_interpreter()}.")
 
 
 def _install(peer: Peer) -> None:
