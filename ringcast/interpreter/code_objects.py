@@ -71,7 +71,16 @@ def in_file(code: CodeType, filename: str) -> CodeType:
 @functools.lru_cache(maxsize=1024)
 def checksum_of(code: CodeType) -> int:
     """Return a checksum of the instructions, names and constants of some code, which ignores its line numbers."""
-    # Sets are left out, because their order differs from one process to the next.
+    # The sets have a checksum of their own, because nodes of 0.12 compare this one. Until 0.14.
     constants = [one for one in code.co_consts if type(one) is not frozenset]
     constants = [checksum_of(one) if type(one) is CodeType else one for one in constants]
     return zlib.crc32(code.co_code + ascii((code.co_names, constants)).encode())
+
+
+@functools.lru_cache(maxsize=1024)
+def checksum_of_sets(code: CodeType) -> int:
+    """Return a checksum of the constant sets in some code and its inner functions, as in ``x in {1, 2}``."""
+    constants = [one for inner in nested_code(code) for one in inner.co_consts]
+    sets = [cast("frozenset[object]", one) for one in constants if type(one) is frozenset]
+    # The order of a set differs from one process to the next.
+    return zlib.crc32(ascii([sorted(map(ascii, one)) for one in sets]).encode())

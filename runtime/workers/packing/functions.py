@@ -11,7 +11,7 @@ from typing import Any, cast
 
 import cloudpickle
 
-from ringcast.interpreter.code_objects import checksum_of, names_in
+from ringcast.interpreter.code_objects import checksum_of, checksum_of_sets, names_in
 from ringcast.interpreter.lazy_imports import LAZY_IMPORT, new_placeholder, submodules_within_reach, target_of
 from ringcast.legacy.class_paths import FORMER_MODULES
 
@@ -102,7 +102,7 @@ def _is_importable(value: object) -> bool:
 
 
 def digest_of(fn: object) -> str:
-    """Return ``python:checksum`` for the code of a function that travels by name, and otherwise an empty string."""
+    """Return ``python:checksums`` for the code of a function that travels by name, and otherwise an empty string."""
     inner = unwrapped(fn)[0]
     if type(inner) is not FunctionType or not _is_importable(inner) or not _is_comparable(inner):
         return ""
@@ -110,7 +110,12 @@ def digest_of(fn: object) -> str:
 
 
 def _digest_of_code(code: CodeType) -> str:
-    return f"{sys.hexversion}-{sys.flags.optimize}:{checksum_of(code)}"
+    return f"{sys.hexversion}-{sys.flags.optimize}:{checksum_of(code)}+{checksum_of_sets(code)}"
+
+
+def without_sets(digest: str) -> str:
+    """Return a digest as a node of 0.12 has it for the same code. Until 0.14."""
+    return digest.partition("+")[0]
 
 
 def _is_comparable(fn: FunctionType) -> bool:
@@ -149,7 +154,10 @@ def _rewrites(loader: SourceFileLoader) -> bool:
 def differs(fn: object, digest: str) -> bool:
     """Return whether the code of `fn` is known to differ from the code with this digest."""
     inner = unwrapped(fn)[0] if digest else None
-    if type(inner) is not FunctionType or _digest_of_code(inner.__code__) == digest:
+    if type(inner) is not FunctionType:
+        return False
+    own = _digest_of_code(inner.__code__)
+    if digest in (own, without_sets(own)):
         return False  # the usual case, which reads no file
     # Bytecode can be compared only between equal versions of Python.
     return digest_of(inner).partition(":")[0] == digest.partition(":")[0]

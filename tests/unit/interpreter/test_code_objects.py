@@ -8,6 +8,7 @@ from typing import Any
 
 from ringcast.interpreter.code_objects import (
     checksum_of,
+    checksum_of_sets,
     closure_of,
     file_of,
     in_file,
@@ -64,3 +65,10 @@ def test_a_checksum_follows_the_code_and_not_its_lines() -> None:
     assert checksum_of(compiled("\n\nlambda: rate * 1000  # moved")) == checksum
     assert checksum_of(compiled("lambda: rate * 2000")) != checksum
     assert checksum_of(compiled("lambda: rate + 1000")) != checksum
+
+
+def test_the_checksum_of_sets_follows_their_items_and_not_their_order() -> None:
+    checksum = checksum_of_sets(compiled("lambda: size in {0, 8, 'large'}"))
+    assert checksum_of_sets(compiled("lambda: size in {'large', 8, 0}")) == checksum  # 0 and 8 want the same slot
+    assert checksum_of_sets(compiled("lambda: size in {0, 8, 'small'}")) != checksum
+    assert checksum_of_sets(compiled("lambda: size in {0, '8', 'large'}")) != checksum

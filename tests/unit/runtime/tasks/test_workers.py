@@ -43,6 +43,7 @@ from ringcast import (
     WorkerLost,
 )
 from ringcast.runtime.cli.commands import cli
+from ringcast.runtime.tasks.peers.roster import Roster
 from ringcast.runtime.tasks.running import runner
 from ringcast.runtime.workers import idle
 from tests.unit.runtime.places import eventually, new_cluster
@@ -146,6 +147,23 @@ async def test_a_node_refuses_a_function_whose_code_differs(node: Node, monkeypa
     monkeypatch.setattr(work.fail_on_three, "__code__", work.echo.__code__)
     with pytest.raises(CodecError, match="code differs"):
         await node.tasks(on=FAR).map(work.fail_on_three, [3])
+
+
+@pytest.mark.parametrize("is_up_to_date", [True, False])
+async def test_a_node_refuses_a_function_whose_sets_differ(
+    node: Node, monkeypatch: pytest.MonkeyPatch, is_up_to_date: bool
+) -> None:
+    monkeypatch.setattr(Roster, "is_up_to_date", lambda *_: is_up_to_date)
+    tasks = node.tasks(on=FAR)
+    assert await tasks.map(work.is_vowel, "ay") == [True, False]  # a worker now has the function
+    code = work.is_vowel.__code__
+    constants = tuple(one | {"y"} if type(one) is frozenset else one for one in code.co_consts)
+    monkeypatch.setattr(work.is_vowel, "__code__", code.replace(co_consts=constants))
+    if is_up_to_date:
+        with pytest.raises(CodecError, match="code differs"):
+            await tasks.map(work.is_vowel, "y")
+    else:  # A node of 0.12 gets the digest that it knows, and sends such a one itself. Until 0.14.
+        assert await tasks.map(work.is_vowel, "a") == [True]
 
 
 def positive(number: int) -> int:

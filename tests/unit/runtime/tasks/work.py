@@ -36,6 +36,10 @@ def add(one: Any, other: Any = 1) -> Any:
     return one + other
 
 
+def is_vowel(letter: str) -> bool:
+    return letter in {"a", "e", "i", "o", "u"}
+
+
 @task(expose=True)
 def fail_on_three(number: int) -> int:
     if number == 3:
