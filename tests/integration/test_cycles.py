@@ -42,6 +42,7 @@ LIMITS = (
     "ringcast.runtime.supervision.watches.always_on.STOPS_MAX",
     "ringcast.runtime.supervision.watches.ended_watches.ENDS_MAX",
     "ringcast.runtime.supervision.names.exchange.ENDS_MAX",
+    "ringcast.runtime.supervision.spawning.lost_spawners.GONE_MAX",
     "ringcast.runtime.routing.locations.STOPPED_MAX",
     "ringcast.runtime.durable.outbox.receiver.REMEMBERED_IDS_MAX",
     "ringcast.runtime.links.peers.REMOVED_MAX",
