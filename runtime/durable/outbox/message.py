@@ -67,8 +67,8 @@ class OutboxMessage(NamedTuple):
     def to_value(self, codec: Codec) -> bytes:
         """Encode the message as the value of its item."""
         carried = self.trace and carried_part(self.trace)
-        if not carried:
-            return codec.pack([self.id, self.target, self.method, self.packed, self.error])
+        if not carried:  # A list is several times quicker to pack and to unpack than a tuple.
+            return codec.pack([self.id, list(self.target), self.method, self.packed, self.error])
         error = f"{self.error} " if self.error in (self.id, self.method) else self.error  # The keys must differ.
         return codec.pack({self.id: carried, self.target: None, self.method: None, self.packed: None, error: None})
 
