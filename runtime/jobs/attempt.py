@@ -298,8 +298,6 @@ class JobAttempt:
     # ---- the call ----
 
     async def _call(self, envelope: Envelope) -> AttemptResult:
-        from ..workers.jobs.job_workers import JobInterrupted
-
         host = self._host
         store_failures = self._store.failures.count
         self.began = monotonic()
@@ -327,6 +325,8 @@ class JobAttempt:
             error = raised
         else:
             return self._done(value)
+
+        from ..workers.jobs.job_workers import JobInterrupted
 
         try:
             if self.is_stopped or isinstance(error, JobInterrupted) or host.has_abandoned_work:

@@ -50,7 +50,10 @@ LONG_RUN = 120.0
 """Seconds after which an attempt counts as not having crashed its job's earlier nodes."""
 
 GATHER_SECONDS = 0.001
-"""For how long a result waits for those of other attempts, to share their request."""
+"""For how long the results wait for that of a further attempt, to share their request."""
+
+GATHER_SECONDS_MAX = 0.004
+"""For how long the first of them waits in all, while further ones keep coming."""
 
 ITEMS_INTERVAL = 0.02
 """The fewest seconds between two requests that bring only emitted items."""
@@ -241,8 +244,18 @@ class JobRunner:
                 await self._woken.wait(self._next_items)
             else:
                 await self._woken.wait(self._rest_ends if self._ended or self._emitting or self._long else math.inf)
-        deadline = monotonic() + GATHER_SECONDS
-        while 0 < len(self._ended) < len(self.attempts) and monotonic() < deadline:
+        await self._gather_results()
+
+    async def _gather_results(self) -> None:
+        latest = monotonic() + GATHER_SECONDS_MAX
+        count = 0
+        deadline = latest
+        while 0 < len(self._ended) < len(self.attempts):
+            if len(self._ended) > count:
+                count = len(self._ended)
+                deadline = min(monotonic() + GATHER_SECONDS, latest)
+            if monotonic() >= deadline:
+                return
             await self._woken.wait(deadline)
 
     @property
