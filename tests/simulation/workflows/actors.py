@@ -57,6 +57,8 @@ class Log:
     """The conditions that a run waits for."""
     signalled: set[str] = field(default_factory=set[str])
     """Those that were true for one saved state, well within their time."""
+    cancelled_in_front: set[str] = field(default_factory=set[str])
+    """The steps whose task was cancelled in the further step in front of them."""
     violations: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
 
 
@@ -118,6 +120,9 @@ class Flow(DurableActor[State], name="workflows.Flow", idle_after=2):
         for part in program.walk():
             if part.release is not None:
                 self.context.is_recorded(f"before {part.name}")
+            # Without the dropped step, a task gets as far as the next one. That is an added step for the rollback.
+            if part.release == "drop" and part.name in log.cancelled_in_front and not log.is_released:
+                self.context.is_recorded(part.name)
 
     async def _mark(self, begin: Callable[[], Awaitable[str]], lent: list[str]) -> str:
         self.state.marks.append(name := await begin())
@@ -269,6 +274,9 @@ class Player:
             except RunCancelled:
                 if name in log.effects and self.trace.diverted_at is None:
                     self.trace.diverted_at = len(self.trace.seen)
+                raise
+            except asyncio.CancelledError:
+                log.cancelled_in_front.add(name)
                 raise
         label = node.label or name
         serial = 0 if node.has_fixed_arguments else id(self.trace)

@@ -76,7 +76,9 @@ def test_a_cancelled_step_that_one_deployment_adds_and_the_next_removes_is_no_vi
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "rivals"), [(324847025, 5), (324847029, 5), (324847052, 0), (238012882, 0)])
+@pytest.mark.parametrize(
+    ("seed", "rivals"), [(1003, 5), (324847025, 5), (324847029, 5), (324847052, 0), (238012882, 0)]
+)
 def test_a_step_that_is_added_before_the_latest_or_a_cancelled_one_is_no_violation(seed: int, rivals: int) -> None:
     assert not violations(seed, rivals=rivals)
 
