@@ -32,6 +32,9 @@ def limit_exit(seconds_for_threads: float) -> None:
     A signal ends that wait as Ctrl-C does, so the exit functions and finalizers still run, also those of C libraries.
     No signal interrupts it on Windows, where only `EXIT_TIMEOUT` applies.
     """
+    faulthandler.dump_traceback_later(seconds_for_threads + EXIT_TIMEOUT, exit=True, file=2)
+    if sys.platform == "win32":
+        return
     main_thread = threading.get_ident()
     is_waiting = True
 
@@ -49,13 +52,11 @@ def limit_exit(seconds_for_threads: float) -> None:
         nonlocal is_waiting
         is_waiting = False
 
-    faulthandler.dump_traceback_later(seconds_for_threads + EXIT_TIMEOUT, exit=True, file=2)
-    if sys.platform != "win32":
-        atexit.register(note_end_of_wait)  # The last one to be registered runs first, right after that wait.
-        signal.signal(signal.SIGINT, end_wait)
-        timer = threading.Timer(seconds_for_threads, interrupt)
-        timer.daemon = True
-        timer.start()
+    atexit.register(note_end_of_wait)  # The last one to be registered runs first, right after that wait.
+    signal.signal(signal.SIGINT, end_wait)
+    timer = threading.Timer(seconds_for_threads, interrupt)
+    timer.daemon = True
+    timer.start()
 
 
 def flush_files() -> None:
