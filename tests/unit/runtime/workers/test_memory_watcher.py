@@ -157,7 +157,7 @@ def note_and_take(mib):
 @job
 def use_model():
     if "model" not in globals():
-        globals()["model"] = b"x" * (55 * MIB)
+        globals()["model"] = b"x" * (51 * MIB)  # A free-threaded worker has 45 of its own.
     return os.getpid()
 
 class Silent(Actor):
