@@ -294,9 +294,15 @@ class Harness:
 
     async def _serving(self, within: float) -> None:
         begun = self.sim.now
-        while trouble := self._missing() or self.sim.serves() or self._unreached() or self._pending_removal():
+        reports = (self._missing, self.sim.serves, self._behind, self._unreached, self._pending_removal)
+        while trouble := next(filter(None, (report() for report in reports)), ""):
             assert self.sim.now - begun < within, f"not within {within} s: {trouble}"
             await asyncio.sleep(0.1)
+
+    def _behind(self) -> str:
+        """Report views that have the same members, but differ. A node whose loop is stalled takes a new one late."""
+        count = len(self.sim.nodes)
+        return "" if count == 0 or self.sim.agree(count) else f"not all have the latest view: {self.sim.views()}"
 
     def _unreached(self) -> str:
         """Report the members that joined before all had connected to them. One more view gives them their keys."""
