@@ -253,7 +253,7 @@ class FunctionStory:
         deploy_parameters(planned, removed=["is_outdated"])
 
     async def reschedule(self) -> None:
-        """All simulated nodes share the function. The restart in `_check_schedule` completes the rollout."""
+        """A node reads the schedule once. The restarts in `_check_schedule` complete the rollout."""
         self._period = self.rng.choice([None, 5, 10])
         scheduled._schedule = None if self._period is None else Cron(f"*/{self._period} * * * * *")
 
@@ -327,7 +327,8 @@ class FunctionStory:
         assert ("CallTimeout" if plan.pauses[-1] is None else f"RetryAfterError: {plan.pauses[-1]}") in error, plan
 
     async def _check_schedule(self) -> None:
-        await self._restart(is_killed=False)
+        for node in list(self.c.running):
+            await self._restart_node(node, is_killed=False)
         await asyncio.sleep(12)
         await asyncio.sleep((2.5 - time.time()) % 5)  # between two ticks
         before = len(self.ticks)
