@@ -431,3 +431,23 @@ async def test_an_added_step_that_hangs_ends_by_a_timeout_that_looks_like_a_reco
             await c.ref(Trip, 1).note(note)
             await asyncio.sleep(2 * seconds + 30)
         assert acts == ["quote", "audit", "charge", "mail"]
+
+
+@simulated()
+async def test_concurrent_steps_may_be_added_in_front_of_a_step_that_a_timeout_has_cut_off() -> None:
+    async def script(trip: Trip, added: tuple[str, ...]) -> None:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(1):
+                await asyncio.gather(*map(trip._do, added))
+                await trip._do("quote", 100_000)
+        await trip._wait("pay")
+        await trip._do("charge")
+
+    use(partial(script, added=()))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(2)
+        await deploy(c, partial(script, added=("audit", "log")))
+        await c.ref(Trip, 1).note("pay")
+        await asyncio.sleep(30)
+        assert acts == ["quote", "audit", "log", "charge"]
