@@ -49,6 +49,7 @@ def modes_in(folder: Path) -> dict[str, int]:
     return {path.name: path.stat().st_mode & 0o777 for path in folder.iterdir()}
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes, and a file gets its folder's rights")
 async def test_only_its_owner_can_read_a_new_store(tmp_path: Path) -> None:
     umask = os.umask(0o022)
     try:
@@ -63,6 +64,7 @@ async def test_only_its_owner_can_read_a_new_store(tmp_path: Path) -> None:
     assert modes == dict.fromkeys(modes, 0o600)
 
 
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no modes, and a file gets its folder's rights")
 async def test_an_existing_file_keeps_its_permissions(tmp_path: Path) -> None:
     path = tmp_path / "state.db"
     path.touch()
