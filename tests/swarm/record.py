@@ -460,7 +460,7 @@ class Step(NamedTuple):
 
     @property
     def work(self) -> str:
-        """What it does, under any name."""
+        """The first name of the step, which identifies its work after any renaming."""
         return self.names[0]
 
 
