@@ -1,9 +1,10 @@
 """What does a remote call with 40 MB of arrays cost? ``python -m benchmarks arrays``.
 
 Each system has a sending and a receiving process, and a figure is the CPU time of both for one call. The systems take
-turns, and each figure is the median of the rounds. ringcast and the socket use TLS, and xoscar does not. The socket
-copies nothing at the sender, and reads into a new array. The goal is that a dict of ten arrays costs at most 1.3 times
-as much as one array of the same total size. xoscar is skipped unless ``python -m benchmarks peers`` has installed it.
+turns, and each figure is the median of the rounds. ringcast passes the arrays through shared memory, and xoscar through
+a socket without TLS. The TLS socket copies nothing at the sender, and reads into a new array. The goal is that a dict
+of ten arrays costs at most 1.3 times as much as one array of the same total size. xoscar is skipped unless
+``python -m benchmarks peers`` has installed it.
 """
 
 import argparse

@@ -20,7 +20,8 @@ SOURCES = {
     "Remote call with a 40 MB array": [("ray", "40 MB array as an argument")],
     "Concurrent calls to an actor with its own process": [("ray", "Concurrent calls to an actor with `isolated=True`")],
     "Put 100 MB, and read it in four tasks": [("ray", "`put` of 100 MB, which four tasks read")],
-    "Spawn, call and stop an actor": [("messages", "Spawn, call and stop, on a lone node")],
+    "Tell between two idle actors": [("messages", "Tell between two idle actors")],
+    "Spawn, call and stop a child": [("messages", "Spawn, call and stop, on a lone node")],
     "Failover when a node is killed": [("failover", "One of three nodes is killed")],
     "Failover when one of two stops responding, without a database": [
         ("failover", 'One of two nodes stops responding, with `split_brain="continue"`')
@@ -36,13 +37,14 @@ SOURCES = {
 """For each headline, its tables, each with the title of its rows there. The first has ringcast's own figure."""
 
 NOT_IN_README = {
+    "Local call",
     "Remote call, one at a time",
     "Remote calls with 50 pydantic models",
-    "Remote call with a 40 MB array",
     "Concurrent calls to an actor with its own process",
     "Put 100 MB, and read it in four tasks",
     "Failover when a node is killed",
     "Failover when one of two stops responding, without a database",
+    "Durable calls to one actor",
     "Durable calls to one actor, sharing commits",
     "Durable calls to 10,000 actors",
     "Ten-step workflows in the caller's process",

@@ -47,16 +47,16 @@ def test_wins_and_losses_reach_the_readme_and_the_chart(tmp_path: Path) -> None:
 
 def test_repeated_runs_give_the_readme_their_median_and_the_page_their_range() -> None:
     runs = [("9,000 µs", "1.2"), ("11.0 ms", "0.84"), ("20.0 ms", "10")]
-    title = "Spawn, call and stop, on a lone node"
+    title = "Remote calls with 50 models each way"
     heads = ["Workload", "ringcast", "A"]
     table = merged([markdown(heads, [[title, time, f"{time} ({ratio}×)"]]) for time, ratio in runs])
     assert table == markdown(heads, [[title, "11.0 ms", "11.0 ms (1.2×; 0.84 to 10)"]])
-    (headline,) = headlines.read(f"<!-- begin messages -->\n{table}\n<!-- end messages -->")
+    (headline,) = headlines.read(f"<!-- begin nested -->\n{table}\n<!-- end nested -->")
     assert headline.ratios == {"A": "1.2×"}
 
     table = merged([comparison_table([Comparison(title, 10, "of 1,000 actors", theirs)]) for theirs in (40, 5, 20)])
     assert table.endswith("| 100,000 /s | of 1,000 actors: 50,000 /s | 2.0×; 0.50 to 4.0 |")
-    (headline,) = headlines.read(f"<!-- begin messages -->\n{table}\n<!-- end messages -->")
+    (headline,) = headlines.read(f"<!-- begin nested -->\n{table}\n<!-- end nested -->")
     assert headline.ratios == {"of 1,000 actors": "2.0×"}
 
 
