@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from ringcast import NodeConfig, Unreachable, current_job, job
+from ringcast.runtime.jobs.runner import JobRunner
 from ringcast.runtime.jobs.service import JobService
 from ringcast.testing import Cluster, cluster, simulated
 from tests.fake_tables import FakeTables
@@ -83,6 +84,36 @@ async def test_a_result_is_stored_as_it_was_when_the_function_returned(has_outag
         await asyncio.sleep(1)
         await c.degrade_store()
         assert [await handle.result() for handle in handles] == [{"last": number} for number in range(4)]
+
+
+@job(name="batches.after_signal", concurrency=100)
+async def after_signal(seconds: float) -> None:
+    signal = asyncio.Event()
+    begun.append(signal)
+    await signal.wait()
+    await asyncio.sleep(seconds)
+
+
+@pytest.mark.parametrize(("gap", "fewest", "most"), [(0.0004, 9, 12), (0.003, 1, 1)])
+@simulated
+async def test_results_share_a_request_only_while_they_follow_closely(
+    gap: float, fewest: int, most: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    counts: list[int] = []
+    reports = JobRunner._reports
+
+    def count_reports(self: JobRunner) -> Any:
+        counts.append(len(self._ended))
+        return reports(self)
+
+    async with cluster(1, hosts=[__name__]) as c:
+        handles = [await c.enqueue(after_signal, number * gap) for number in range(50)]
+        await c.until(lambda: len(begun) == 50, 5, "the jobs' start")
+        monkeypatch.setattr(JobRunner, "_reports", count_reports)
+        for signal in begun:
+            signal.set()
+        await asyncio.gather(*(handle.result() for handle in handles))
+    assert fewest <= counts[0] <= most
 
 
 @simulated
