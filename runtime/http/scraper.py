@@ -13,6 +13,7 @@ from typing import Any, cast
 from ringcast.system.own_threads import run_in_own_thread
 from ringcast.version import __version__
 
+from ...actors.job_target import JOB_HANDLER
 from ...discovery.features import HTTP
 from ..reports.errors import NoAnswerError
 from ..reports.job_rows import job_queues_of
@@ -83,11 +84,14 @@ class Scraper:
         return found, dict(zip(others, application, strict=True))
 
     async def _own(self) -> list[Series]:
+        # Before the report, so that a ledger which is loaded meanwhile does not seem idle.
+        own_queues = [f"{function}.{JOB_HANDLER}" for function in self.reports.jobs.oversight.heads()]
         report = await self.reports.report()
         if self._report is None or report["clock"] > self._report["clock"]:
             load = Load(self._report or report, report)
             self._report = report
-            self._latest = [*node_series(report), *usage_series(report), *finding_series(load), *process_series()]
+            self._latest = [*node_series(report, own_queues), *usage_series(report)]
+            self._latest += [*finding_series(load), *process_series()]
             self._latest += self._classes.update(report["classes"])
             hosted = job_queues_of(self.reports.hosted_names())
             self._latest += self._ended_jobs.update(self.reports.durable.runs.ended_jobs.tallies, hosted)

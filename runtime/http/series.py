@@ -9,7 +9,7 @@ from ..durable.workflows.run_queue.ended_jobs import END_STATUSES, QueueTally
 from ..reports.attention import of_own_report
 from ..reports.finding import OWN_RULES
 from ..reports.rates import Load
-from ..reports.run_queues import one_for_each_name
+from ..reports.run_queues import idle_queue, one_for_each_name
 from ..reports.shapes import ClassReport, Histogram, NodeReport
 
 CLASSES_MAX = 50
@@ -39,8 +39,8 @@ def series(name: str, *values: float, **labels: str) -> Series:
     return {"name": f"ringcast_{name}", "labels": labels, "values": [float(value) for value in values]}
 
 
-def node_series(report: NodeReport) -> Iterator[Series]:
-    """Yield the series that have no class."""
+def node_series(report: NodeReport, own_queues: Iterable[str] = ()) -> Iterator[Series]:
+    """Yield the series that have no class. `own_queues` names the node's job queues, also the idle ones."""
     yield series("view_number", report["view"]["number"])
     yield series("lease_remaining_seconds", report["lease_seconds"])
     yield series("fences_total", report["fences"])
@@ -65,7 +65,7 @@ def node_series(report: NodeReport) -> Iterator[Series]:
     yield series("sent_messages_delivered_total", report["outbox"]["delivered"])
     yield series("enqueued_messages", report["outbox"]["enqueued"])
     yield series("enqueued_oldest_seconds", report["outbox"]["enqueued_seconds"])
-    yield from _queue_series(report)
+    yield from _queue_series(report, own_queues)
     yield from _device_series(report)
     for state, count in report["members"].items():
         yield series("members", count, state=state)
@@ -87,11 +87,13 @@ def _device_series(report: NodeReport) -> Iterator[Series]:
         yield series("device_oldest_wait_seconds", max(ages, default=0.0))
 
 
-def _queue_series(report: NodeReport) -> Iterator[Series]:
+def _queue_series(report: NodeReport, own_queues: Iterable[str]) -> Iterator[Series]:
     """Yield the series of the queues that the node owns, and of those whose failed or waiting jobs it has."""
     blocked: Counter[str] = Counter()
     retrying: Counter[str] = Counter()
-    for queue in one_for_each_name(report["run_queues"]):
+    # A report leaves out idle queues. But an autoscaler takes a missing series for a failure, and does not scale down.
+    idle = [idle_queue(name, None) for name in own_queues]
+    for queue in one_for_each_name([*idle, *report["run_queues"]]):
         yield series("run_queue_running", queue["running"], queue=queue["name"])
         yield series("run_queue_queued", queue["queued"], queue=queue["name"])
         yield series("run_queue_oldest_wait_seconds", queue["oldest_wait_seconds"], queue=queue["name"])

@@ -30,14 +30,14 @@ def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
     """Return the queues of handlers with ``concurrency=``, the longest first. One that has just moved counts once."""
     latest_last = sorted(reports, key=lambda report: report["at"])
     rows = one_for_each_name(queue for report in latest_last for queue in report["run_queues"])
-    queues = {queue["name"]: _idle_queue(queue["name"], queue["limit"]) | queue for queue in rows}
+    queues = {queue["name"]: idle_queue(queue["name"], queue["limit"]) | queue for queue in rows}
     # A queue that has no queued or running job leaves memory, so that no node reports it.
     for report in latest_last:
         for failed in report["failed_jobs"]:
-            queue = queues.setdefault(failed["name"], _idle_queue(failed["name"], failed["limit"]))
+            queue = queues.setdefault(failed["name"], idle_queue(failed["name"], failed["limit"]))
             queue["failed"] = queue.get("failed", 0) + failed["failed"]
         for waiting in report["waiting_jobs"]:
-            queue = queues.setdefault(waiting["name"], _idle_queue(waiting["name"], waiting["limit"]))
+            queue = queues.setdefault(waiting["name"], idle_queue(waiting["name"], waiting["limit"]))
             queue["retrying"] = queue.get("retrying", 0) + waiting["retrying"]
             queue["blocked"] += waiting["blocked"]
             queue["blocked_without_slot"] = queue.get("blocked_without_slot", 0) + waiting["blocked"]
@@ -48,7 +48,7 @@ def run_queues_in(reports: Iterable[NodeReport]) -> list[RunQueueRow]:
     # These come last, because the node of a sender does not know the queue's limit.
     for report in latest_last:
         for refused in report["refused_jobs"]:
-            queue = queues.setdefault(refused["name"], _idle_queue(refused["name"], None))
+            queue = queues.setdefault(refused["name"], idle_queue(refused["name"], None))
             queue["refused"] = queue.get("refused", 0) + refused["count"]
     return sorted(queues.values(), key=lambda queue: (-queue["queued"], queue["name"]))
 
@@ -68,7 +68,8 @@ def one_for_each_name(rows: Iterable[RunQueueRow]) -> list[RunQueueRow]:
     return list((queues | ledgers).values())
 
 
-def _idle_queue(name: str, limit: int | None) -> RunQueueRow:
+def idle_queue(name: str, limit: int | None) -> RunQueueRow:
+    """Return the row of a queue in which nothing runs or waits."""
     return {
         "name": name,
         "limit": limit,
@@ -107,7 +108,7 @@ def queue_activity_in(reports: list[NodeReport]) -> list[QueueActivity]:
     for report in reports:
         for row in report["ended_jobs"]:
             ended.setdefault(row["name"], []).append(row)
-            queues.setdefault(row["name"], _idle_queue(row["name"], row["limit"]))
+            queues.setdefault(row["name"], idle_queue(row["name"], row["limit"]))
     rows = [_activity(queue, ended.get(name, [])) for name, queue in queues.items()]
     return sorted(rows, key=by_urgency)
 

@@ -22,3 +22,18 @@ async def test_the_counters_of_a_hosted_job_exist_before_its_first_run() -> None
         assert found.by_node("run_queue_ended_total", queue="scraped.nightly.run", status="failed") == {node.id: 0}
         queues = {one.labels["queue"] for one in found.samples() if one.name == "ringcast_run_queue_ended_total"}
         assert queues == {"scraped.nightly.run"}
+
+
+async def test_an_idle_queue_has_its_gauges_at_zero() -> None:
+    async with Node(
+        cluster=new_cluster(),
+        discovery=[],
+        hosts=[__name__],
+        store="memory:",
+        http="127.0.0.1:0",
+        config=NodeConfig(task_slots=0),
+    ) as node:
+        await (await node.enqueue(nightly)).result()
+        found = await scrape(node.http_address)
+        for gauge in ("running", "queued", "oldest_wait_seconds", "paused", "blocked", "retrying"):
+            assert found.by_node(f"run_queue_{gauge}", queue="scraped.nightly.run") == {node.id: 0}, gauge
