@@ -66,6 +66,13 @@ class _Entry(NamedTuple):
         return f"{self.age:014x}{self.id.removeprefix(KEYED_PREFIX)}"
 
 
+class _Source(NamedTuple):
+    """Sorted entries. None has less than `least_age`, so a listing that ends before that need not read them."""
+
+    entries: AsyncIterator[_Entry]
+    least_age: int = 0
+
+
 def place_of(job: JobRecord) -> str:
     """Return a job's position in a listing."""
     return _Entry(_OLDEST - job.stamp, job.id).place
@@ -142,6 +149,11 @@ class JobListing:
 
     async def pages_in(self, head: LedgerHead, name: JobList, size: int) -> AsyncIterator[list[FoundJob]]:
         """Yield the jobs of one list, the newest first. The pages begin at `size`, and grow."""
+        named = [id for _, _, id in head.causes.get(name, {}).values() if id]
+        if len(named) == head.counts.get(name):  # The head names them all, which saves a read.
+            records = [job for job in await self._records(named) if job.listed_in is name]
+            yield [FoundJob(job, None) for job in sorted(records, key=place_of)]
+            return
         entries = self._entries_in(name, _OLDEST)
         while _may_have_jobs(head, name) and (page := await take(entries, size)):
             yield await self._read_entries(head, page)
@@ -157,7 +169,8 @@ class JobListing:
         head = await self.head()
         # A job's stamp is never before its beginning.
         greatest_age = _OLDEST - (max(selector.since or 0.0, placed_since) * SECOND - 1)
-        page = [one for one in await take(self._entries(head, selector, place), PAGE) if one.age <= greatest_age]
+        entries = _merged(self._sources(head, selector, place), place)
+        page = [one for one in await take(entries, PAGE) if one.age <= greatest_age]
         jobs = [job for job in await self._read_entries(head, page) if matches(selector, job, is_loose=is_loose)]
         return jobs, page[-1].place if len(page) == PAGE else None
 
@@ -172,7 +185,7 @@ class JobListing:
         head = await self.head()
         if not (is_job_id(id) or head.has_aliases):  # Only a job with an alias has a key that its caller has spelled.
             return [], None
-        page = await take(self._entries(head, RunSelector(), place), SEARCHED)
+        page = await take(_merged(self._sources(head, RunSelector(), place), place), SEARCHED)
         # Only a job with an idempotency key has other ids than that under which it is stored.
         jobs = await self._read_entries(head, [one for one in page if one.id.startswith(KEYED_PREFIX)])
         return [job for job in jobs if id in ids_of(job.record)], page[-1].place if len(page) == SEARCHED else None
@@ -200,15 +213,18 @@ class JobListing:
         jobs = ((entry.age, records.get(entry.id)) for entry in entries)
         return [_found(job, running) for age, job in jobs if job is not None and job.stamp == _OLDEST - age]
 
-    def _entries(self, head: LedgerHead, selector: RunSelector, place: str) -> AsyncIterator[_Entry]:
-        """Return the entries after a place that may have one of a selector's statuses, each once."""
+    def _sources(self, head: LedgerHead, selector: RunSelector, place: str) -> list[_Source]:
+        """Return the sources of the entries after a place that may have one of a selector's statuses."""
         statuses = selector.statuses or (["failed"] if selector.is_dead_lettered else STATUSES)
         names = {name for status in statuses for name in _LISTS.get(status, ()) if _may_have_jobs(head, name)}
         if selector.is_dead_lettered:
             names &= {JobList.FAILED}
         latest_stamp = _OLDEST - int(place[:14] or "0", 16)
-        sources = [self._entries_in(name, latest_stamp) for name in sorted(names)]
-        return _merged([*sources, self._entries_of_head(head, statuses)], place)
+        sources = [
+            _Source(self._entries_in(name, latest_stamp), _OLDEST - head.newest.get(name, _OLDEST))
+            for name in sorted(names)
+        ]
+        return [*sources, _Source(self._entries_of_head(head, statuses))]
 
     async def _entries_of_head(self, head: LedgerHead, statuses: Sequence[str]) -> AsyncIterator[_Entry]:
         """Yield the jobs that have left their lines, and are held or aside."""
@@ -250,7 +266,8 @@ async def newest_jobs(
     left = math.inf if limit is None else limit
     try:
         heads = dict(zip(listings, await gather_outside_turn(one.head() for one in listings), strict=True))
-        entries = _merged([one._entries(head, RunSelector(statuses), place) for one, head in heads.items()], place)
+        sources = [source for one, head in heads.items() for source in one._sources(head, RunSelector(statuses), place)]
+        entries = _merged(sources, place)
         while left and (page := await take(entries, int(min(left, PAGE)))):
             jobs: list[tuple[str, FoundJob]] = []
             for one, head in heads.items():
@@ -264,23 +281,25 @@ async def newest_jobs(
         raise
 
 
-async def _merged(sources: Sequence[AsyncIterator[_Entry]], place: str) -> AsyncIterator[_Entry]:
-    """Yield the entries of sorted sources that follow a place, each once."""
-    fronts = [(entry.place, number, entry) for number, one in enumerate(sources) if (entry := await anext(one, None))]
+async def _merged(sources: Sequence[_Source], place: str) -> AsyncIterator[_Entry]:
+    """Yield the entries of some sources that follow a place, each once."""
+    # An entry without an id stands for a source that has not been read yet.
+    unread = [_Entry(source.least_age, "") for source in sources]
+    fronts = [(entry.place, number, entry) for number, entry in enumerate(unread)]
     heapq.heapify(fronts)
     while fronts:
         _, number, entry = heapq.heappop(fronts)
-        if entry.place > place:
+        if entry.id and entry.place > place:
             place = entry.place
             yield entry
-        if (following := await anext(sources[number], None)) is not None:
+        if (following := await anext(sources[number].entries, None)) is not None:
             heapq.heappush(fronts, (following.place, number, following))
 
 
 def _may_have_jobs(head: LedgerHead, name: JobList) -> bool:
     if name is JobList.QUEUED:
         return bool(head.waiting_times.periods)
-    return name in head.counts if name in COUNTED_LISTS else head.stamp > 0
+    return name in head.counts if name in COUNTED_LISTS else name in head.newest
 
 
 def _found(job: JobRecord, running: dict[str, tuple[str, int]]) -> FoundJob:

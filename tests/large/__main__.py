@@ -28,7 +28,7 @@ from ringcast.runtime.cli.commands import cli
 from tests.large.cases import CASES, OperatorCase
 from tests.large.deployment import Deployment
 from tests.large.operating import STATEMENTS, Operator
-from tests.large.size import SMALL, VARIABLE, WHOLE, ApplicationSize
+from tests.large.size import DONE_PER_JOB, SMALL, VARIABLE, WHOLE, ApplicationSize
 from tests.released.check import CHECKOUT, RELEASES, apart, extract
 from tests.servers import postgresql_server
 
@@ -88,8 +88,10 @@ def upgrade(operator: Operator) -> None:
     size = deployment.size
     for member in deployment.members:
         member.order("remember_departures")
-    for old in list(deployment.members):
-        with operator.budget("a new node joins", statements=change_budget(size)):
+    for number, old in enumerate(list(deployment.members)):
+        # The first new node migrates all stored jobs, and SQLite counts each row of a batch as a statement.
+        migrated = size.jobs * (DONE_PER_JOB + 1) if number == 0 and deployment.store.startswith("sqlite") else 0
+        with operator.budget("a new node joins", statements=change_budget(size) + 30 * migrated):
             new = deployment.add(CHECKOUT)
             new.order("open_shared")
         new.order("begin_traffic")

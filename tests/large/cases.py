@@ -68,7 +68,8 @@ def search_budget(operator: Operator, runs_read: int = 0) -> dict[str, Any]:
 @case("status", "top", "members", reads_only=True)
 def overview(operator: Operator) -> None:
     size = operator.size
-    status = operator.json("status", exits=UNHEALTHY)
+    # A node's first report reads the latest failed job of each function.
+    status = operator.json("status", exits=UNHEALTHY, statements=STATEMENTS + size.jobs)
     assert status["agreed"]
     assert len(status["nodes"]) == size.nodes
     operator.text("status", exits=UNHEALTHY, lines=100)

@@ -112,6 +112,7 @@ class LedgerHead:
         has_aliases: Whether it has had an item `keys.ALIAS`.
         first_stamp: The first that it has taken. Migrated jobs queue with earlier ones.
         last_old_stamp: The latest of those.
+        newest: For each list that has had jobs, except the queued ones, a stamp that none of its jobs exceeds.
     """
 
     stamp: int = 0
@@ -134,6 +135,7 @@ class LedgerHead:
     has_aliases: bool = False
     first_stamp: int = 0
     last_old_stamp: int = 0
+    newest: dict[str, int] = field(default_factory=dict[str, int])
 
     @classmethod
     def read(cls, value: bytes | None) -> Self:
@@ -164,6 +166,10 @@ class LedgerHead:
             self.first_stamp = first
         self.stamp = first + count - 1
         return first
+
+    def note_listed(self, name: JobList, stamp: int) -> None:
+        """Note that a list has got a job with this stamp."""
+        self.newest[name] = max(self.newest.get(name, 0), stamp)
 
     def count(self, job: JobRecord, change: int) -> None:
         """Count a job that enters or leaves one of the `COUNTED_LISTS`. Its error must not change in between."""

@@ -129,6 +129,7 @@ class JobLifecycle:
             return
         job.stamp = self.head.new_stamps(self.now)
         self.items.changes[list_key(name, job.stamp)] = encode([job.id])
+        self.head.note_listed(name, job.stamp)
         self.head.count(job, 1)
         if status == WAITING:
             self._set_timer(job)
@@ -303,6 +304,7 @@ class JobLifecycle:
                 for stamp, job in enumerate(jobs, first):
                     job.stamp = stamp
                 self.items.changes[list_key(name, first, len(jobs))] = encode([job.id for job in jobs])
+                head.note_listed(name, jobs[-1].stamp)
                 expiry = max(job.due or 0.0 for job in jobs)
                 head.next_sweep = min(head.next_sweep, expiry + 1)
                 head.last_expiry = max(head.last_expiry, expiry)

@@ -161,6 +161,7 @@ class OldJobAdmission:
             for key, job in places.items():
                 changes[key] = encode([job.id])
                 head.stamp = max(head.stamp, job.stamp)
+                head.note_listed(job.listed_in, job.stamp)
                 if job.due is None:
                     head.count(job, 1)
                 else:
