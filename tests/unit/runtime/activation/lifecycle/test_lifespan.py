@@ -185,3 +185,27 @@ async def test_a_handler_may_be_patched_before_its_class_is_first_used(here: Pla
             assert await ref.get() == "mock"
         assert await ref.get() == "real"
         assert ref.get.__ringcast_message__.options.read_only
+
+
+@asynccontextmanager
+async def connection() -> AsyncIterator[None]:
+    await asyncio.sleep(0)
+    reader = asyncio.create_task(asyncio.Event().wait())
+    yield
+    gates.seen.append("cut off" if reader.done() else "reading")
+    reader.cancel()
+
+
+class Connected(Actor):
+    async def on_start(self) -> None:
+        await self.context.enter(connection())
+
+    async def connect_again(self) -> None:
+        await self.context.enter(connection())
+
+
+async def test_a_task_that_a_manager_starts_after_an_await_lives_until_its_exit(place: Place) -> None:
+    connected = place.node.ref(Connected, 1)
+    await connected.connect_again()
+    await place.node.stop(connected)
+    assert gates.seen == ["reading", "reading"]
