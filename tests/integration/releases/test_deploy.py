@@ -130,6 +130,7 @@ def test_a_backlog_loses_and_repeats_no_job(site: Site, store: dict[str, str]) -
     assert not [child for child in children if child.status() == psutil.STATUS_ZOMBIE]
 
 
+@pytest.mark.alone  # the healthy machine's import must end within the 8 s
 @pytest.mark.parametrize(
     ("fault", "cause"),
     [
