@@ -451,3 +451,54 @@ async def test_concurrent_steps_may_be_added_in_front_of_a_step_that_a_timeout_h
         await c.ref(Trip, 1).note("pay")
         await asyncio.sleep(30)
         assert acts == ["quote", "audit", "log", "charge"]
+
+
+@pytest.mark.parametrize("has_own_task", [False, True])
+@simulated()
+async def test_concurrent_steps_may_be_added_in_front_of_a_step_that_has_lost_a_race(has_own_task: bool) -> None:
+    async def script(trip: Trip, added: tuple[str, ...]) -> None:
+        async def haggle() -> None:
+            await asyncio.gather(*map(trip._do, added))
+            quote = trip._do("quote", 100_000)
+            await (asyncio.ensure_future(quote) if has_own_task else quote)
+
+        haggling = asyncio.ensure_future(haggle())
+        await trip._do("book", 1)
+        haggling.cancel()
+        await trip._wait("pay")
+        await trip._do("charge")
+
+    use(partial(script, added=()))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(2)
+        await deploy(c, partial(script, added=("audit", "log")))
+        await c.ref(Trip, 1).note("pay")
+        await asyncio.sleep(30)
+        assert sorted(acts) == ["audit", "book", "charge", "log", "quote"]
+
+
+@simulated()
+async def test_a_rival_that_was_added_to_a_decided_race_does_not_run() -> None:
+    async def script(trip: Trip, rivals: tuple[str, ...]) -> None:
+        async def haggle() -> None:
+            offers = [asyncio.ensure_future(trip._do(name, 1)) for name in rivals]
+            await asyncio.wait(offers, return_when=asyncio.FIRST_COMPLETED)
+            for offer in offers:
+                offer.cancel()
+            await trip._do("quote", 100_000)
+
+        haggling = asyncio.ensure_future(haggle())
+        await trip._do("book", 2)
+        haggling.cancel()
+        await trip._wait("pay")
+        await trip._do("charge")
+
+    use(partial(script, rivals=("train",)))
+    async with cluster(1, hosts=[MODULE]) as c:
+        await start(c.ref(Trip, 1).lenient)
+        await asyncio.sleep(3)
+        await deploy(c, partial(script, rivals=("train", "plane")))
+        await c.ref(Trip, 1).note("pay")
+        await asyncio.sleep(30)
+        assert sorted(acts) == ["book", "charge", "quote", "train"]
