@@ -13,7 +13,6 @@ from typing import Any, cast
 from ringcast.system.own_threads import run_in_own_thread
 from ringcast.version import __version__
 
-from ...actors.job_target import JOB_HANDLER
 from ...discovery.features import HTTP
 from ..reports.errors import NoAnswerError
 from ..reports.job_rows import job_queues_of
@@ -84,9 +83,7 @@ class Scraper:
         return found, dict(zip(others, application, strict=True))
 
     async def _own(self) -> list[Series]:
-        # Before the report, so that a ledger which is loaded meanwhile does not seem idle.
-        own_queues = [f"{function}.{JOB_HANDLER}" for function in self.reports.jobs.oversight.heads()]
-        report = await self.reports.report()
+        report, own_queues = await self.reports.report_with_queues()
         if self._report is None or report["clock"] > self._report["clock"]:
             load = Load(self._report or report, report)
             self._report = report

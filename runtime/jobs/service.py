@@ -76,6 +76,8 @@ class JobService(Service):
         self.max_message_bytes = max_message_bytes
         self.parents = durable.runs.parents
         self.ledgers: dict[str, JobLedger] = {}
+        self.unused: set[str] = set()
+        """The functions whose ledgers belong here, and for which the latest search has found nothing stored."""
         self.runners: dict[str, JobRunner] = {}
         self.is_leaving = False
         self.suspect_holder: object = None
@@ -262,6 +264,7 @@ class JobService(Service):
                 await self._search_woken.wait(self._search_at)
             self._search_at = math.inf
             self._is_searching = True
+            self.unused.clear()
             for ledger in list(self.ledgers.values()):
                 if self.owner_of(ledger.function.actor_class) == self.host.node_id:
                     self._open(self.function(ledger.function.actor_class), is_latest=True)
@@ -285,6 +288,8 @@ class JobService(Service):
         if is_hosted and (job.name in self.ledgers or self.owner_of(actor_class) != host.node_id):
             return
         if job._schedule is None and (self.store.store_id is None or not await self._has_stored_jobs(job.name)):
+            if is_hosted:
+                self.unused.add(job.name)
             return
         # The owner may not know a notebook's job. The request takes the class along.
         await self.ask_once(actor_class, rpc.ENQUEUE_JOBS, [[]])

@@ -111,6 +111,11 @@ class LedgerRows:
     def _limit(self, function: str) -> int | None:
         return slots_of(self._service.host.classes, self._oversight.class_of(function))
 
+    def queue_names(self) -> list[str]:
+        """Return the names of the queues that the node answers for. Those that `queues` leaves out are idle."""
+        unused = self._service.unused - self._service.ledgers.keys()
+        return [f"{function}.{JOB_HANDLER}" for function in sorted({*self._heads, *unused})]
+
     def queues(self) -> Iterator[RunQueueRow]:
         """Describe the queues that are in use. The jobs of a node that is no member count as queued."""
         now = self._service.host.wall_clock.now()

@@ -177,6 +177,11 @@ class Reports:
         """Return this node's report, which is at most a second old. Callers share it, and must not change it."""
         return await self._loaded().report()
 
+    async def report_with_queues(self) -> tuple[NodeReport, list[str]]:
+        """Return that report, and the names of the job queues that the node had at its time, also the idle ones."""
+        reporter = self._loaded()
+        return await reporter.report(), reporter.job_queues
+
     async def answer(self, what: str, details: Mapping[str, Any]) -> Mapping[str, Any]:
         """Answer one of `REQUESTS`."""
         if what == "runs" and details.get("classes"):

@@ -1,5 +1,7 @@
 """The metrics of jobs, on a real port of the loopback."""
 
+import pytest
+
 from ringcast import Node, NodeConfig, job
 from tests.unit.runtime.http.web_client import scrape
 from tests.unit.runtime.places import new_cluster
@@ -24,7 +26,8 @@ async def test_the_counters_of_a_hosted_job_exist_before_its_first_run() -> None
         assert queues == {"scraped.nightly.run"}
 
 
-async def test_an_idle_queue_has_its_gauges_at_zero() -> None:
+@pytest.mark.parametrize("has_had_job", [False, True])
+async def test_an_idle_queue_has_its_gauges_at_zero(has_had_job: bool) -> None:
     async with Node(
         cluster=new_cluster(),
         discovery=[],
@@ -33,7 +36,8 @@ async def test_an_idle_queue_has_its_gauges_at_zero() -> None:
         http="127.0.0.1:0",
         config=NodeConfig(task_slots=0),
     ) as node:
-        await (await node.enqueue(nightly)).result()
+        if has_had_job:
+            await (await node.enqueue(nightly)).result()
         found = await scrape(node.http_address)
         for gauge in ("running", "queued", "oldest_wait_seconds", "paused", "blocked", "retrying"):
             assert found.by_node(f"run_queue_{gauge}", queue="scraped.nightly.run") == {node.id: 0}, gauge
