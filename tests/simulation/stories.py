@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from ringcast import NodeConfig
@@ -183,12 +184,19 @@ async def durable(sim: Simulation) -> None:
                 await asyncio.sleep(rng.choice((rng.uniform(0, 0.5), rng.uniform(0, 2), rng.uniform(0, 4))))
             harness.store.weather = GOOD
             await injector.end()
+            await harness.settled()
+            # A node that has started during an outage opens its store only now, and announces that in another view.
+            await sim.until(partial(_have_announced_store, sim), 30.0, "all members have announced the store")
             await harness.settled(lasting=1.0)
             await harness.compare()
         except AssertionError as error:
             error.add_note("; ".join(injector.history))
             raise
         await harness.finish()
+
+
+def _have_announced_store(sim: Simulation) -> bool:
+    return all(member.store for node in sim.nodes.values() for member in node.view.members)
 
 
 STORIES = {
