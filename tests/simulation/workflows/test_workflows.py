@@ -113,13 +113,17 @@ def test_a_few_edits_repeat_no_call() -> None:
     assert not edits.tally_of([1], count=8).violations
 
 
+FIXED_EDIT_SEEDS = range(2)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", FIXED_EDIT_SEEDS)
 def test_no_edit_repeats_a_call_and_few_harmless_ones_block(seed: int) -> None:
     tally = edits.tally_of(range(12 * seed, 12 * seed + 12))
     assert not tally.violations
     assert tally.runs.keys() >= {*edits.HARMLESS, *edits.HARMFUL}
-    assert tally.share_of_harmless_blocked <= edits.HARMLESS_BLOCKED_MAX
+    if seed in FIXED_EDIT_SEEDS:
+        assert tally.share_of_harmless_blocked <= edits.HARMLESS_BLOCKED_MAX
 
 
 @pytest.mark.slow
