@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
-from ringcast import TEMPORARY, Labels, Node, NodeConfig, props
+from ringcast import TEMPORARY, ActorStopped, Labels, Node, NodeConfig, props
 from tests.released.check import RELEASES, extract
 from tests.simulation.trees import twigs
 from tests.simulation.trees.twigs import TwigCensus
@@ -80,7 +80,7 @@ async def until_it_holds(check: Callable[[], Awaitable[object]]) -> None:
     while True:
         try:
             await check()
-        except AssertionError:
+        except AssertionError, ActorStopped:  # A twig may end during the check, because its parent moves.
             if asyncio.get_running_loop().time() > deadline:
                 raise
             await asyncio.sleep(0.5)
