@@ -28,7 +28,7 @@ from ringcast.runtime.durable.workflows.steps.calls import ArgumentCopies
 from ringcast.runtime.durable.workflows.steps.reacquisition import Reacquisition
 from ringcast.runtime.durable.workflows.steps.workflow_api import WorkflowApi
 from tests.simulation.workflows import deployments, edits, rollbacks, source_edits
-from tests.simulation.workflows.trial import FAULTS, violations
+from tests.simulation.workflows.trial import FAULTS, RIVALS, violations
 
 Patch = pytest.MonkeyPatch
 
@@ -81,6 +81,11 @@ def test_a_cancelled_step_that_one_deployment_adds_and_the_next_removes_is_no_vi
 )
 def test_a_step_that_is_added_before_the_latest_or_a_cancelled_one_is_no_violation(seed: int, rivals: int) -> None:
     assert not violations(seed, rivals=rivals)
+
+
+@pytest.mark.slow
+def test_a_cancellation_that_is_saved_while_the_history_is_read_again_is_delivered_once() -> None:
+    assert not violations(474278457, rivals=RIVALS)
 
 
 @pytest.mark.slow
