@@ -81,6 +81,7 @@ PROMISES = {
     # supervision
     "child-count": "A child runs exactly once until it is removed, and not afterwards.",
     "child-not-found": "A lookup finds a declared child, also while its tree starts, restarts or moves.",
+    "keyed-beside-spawned": "A call to the key that equals the name of a spawned actor of that class is refused.",
     "watcher-not-told": "A watcher learns that the actor has ended.",
     "watcher-told-twice": "A watcher is told once, unless its node fails.",
     "watcher-told-of-living": "Restarts, moves and idleness are not ends.",
