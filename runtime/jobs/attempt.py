@@ -290,7 +290,7 @@ class JobAttempt:
         if self._reservation is not None:
             self._reservation.release()
             self._reservation = None
-            self.place = workers.job_line.add(self._job.name, self.function.device)
+            self.place = workers.job_workers.join_line(self._job.name, self.function.device)
         self._reservation = await workers.job_workers.reserve(
             self._job, self.cell, self.place, self.django_task, needs_new_process=needs_new_process
         )

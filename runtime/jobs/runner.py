@@ -195,7 +195,7 @@ class JobRunner:
         while len(places) > wanted:
             self._line.leave(places.pop())
         while len(places) < wanted and (not places or places[-1].has_turn):
-            places.append(self._line.add(function.job.name, function.device, self._woken))
+            places.append(self.host.workers.job_workers.join_line(function.job.name, function.device, self._woken))
         with_turn = len(places) - (bool(places) and not places[-1].has_turn)
         return with_turn + self._room_ahead()
 
@@ -367,7 +367,7 @@ class JobRunner:
     def _take_place(self, function: HostedFunction) -> PlaceInLine:
         if self._places and function.device == self.function.device:
             return self._places.popleft()
-        return self._line.add(function.job.name, function.device)
+        return self.host.workers.job_workers.join_line(function.job.name, function.device)
 
     def _at_most_until_end(self, attempt: JobAttempt, seconds: float, callback: Callable[[JobAttempt], None]) -> None:
         """Call a function with an attempt after so many seconds, unless that has ended."""

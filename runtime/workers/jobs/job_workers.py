@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
+from ringcast._device_needs import DeviceNeed
 from ringcast._timing.clock import monotonic
 from ringcast.errors import Unreachable
 from ringcast.system.memory_use import LIMITS_MEMORY, private_bytes
@@ -187,6 +188,12 @@ class JobWorkers:
         self._code_version: object = None
         """Kept for one iteration of the loop, in which a batch of jobs starts. Finding it looks at each module."""
         self._idle: IdleWorkers[_JobProcess] = IdleWorkers(lambda idle: idle.process.retire())
+
+    def join_line(
+        self, function: str, need: DeviceNeed | None, on_turn: Callable[[], object] | None = None
+    ) -> PlaceInLine:
+        """Add a place to the line. Do that only here: until this object exists, no turn is held back for memory."""
+        return self._line.add(function, need, on_turn)
 
     async def reserve(
         self, job: Any, cell: Cell, place: PlaceInLine, task: str | None = None, *, needs_new_process: bool = False

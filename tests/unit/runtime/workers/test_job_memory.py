@@ -246,6 +246,27 @@ async def test_the_default_pool_grows_only_while_a_tenth_stays_free(
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("is_backlog", [False, True])
+async def test_a_nodes_first_jobs_are_held_back_if_they_come_all_at_once(
+    app: Any, container: SmallContainer, is_backlog: bool
+) -> None:
+    container.use(458)
+    options: dict[str, Any] = {"cluster": new_cluster(), "hosts": [app], "store": f"sqlite:///{app.FOLDER}/store.db"}
+
+    async def enqueue(node: Node) -> list[Any]:
+        return await asyncio.gather(*(node.enqueue(app.hold.using(idempotency_key=str(key)), 0) for key in range(8)))
+
+    if is_backlog:
+        async with Node(discovery=[], **options) as former:
+            former._parts.workers.job_line.pause()
+            await enqueue(former)
+    async with Node(discovery=[], **options) as node:
+        runs = await enqueue(node)
+        await container.settle_at(4)
+        await container.end(runs)
+
+
+@pytest.mark.slow
 async def test_jobs_move_only_to_processes_that_fit(app: Any, container: SmallContainer) -> None:
     container.use(458)
     options: dict[str, Any] = {"cluster": new_cluster(), "hosts": [app], "store": f"sqlite:///{app.FOLDER}/store.db"}
