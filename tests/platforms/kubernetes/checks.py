@@ -170,7 +170,8 @@ def test_with_job_memory_a_job_that_exceeds_the_pods_limit_fails_alone(database:
     create_secret(database)
     deployment, *_ = replicas_manifest("RINGCAST_CONFIG")
     # The first job is still running when the second fails, and the others come after it.
-    jobs: list[tuple[str, int, float]] = [("export", 100, 60), ("report", 600, 0), *[("report", 100, 1)] * 3]
+    # A process has about 50 of its 150 MiB before any job.
+    jobs: list[tuple[str, int, float]] = [("export", 90, 60), ("report", 600, 0), *[("report", 90, 1)] * 3]
     before, large, *after = run_jobs(deployment, jobs)
     assert "MemoryError" in str(large)
     assert "job_memory" in str(large)
