@@ -10,7 +10,7 @@ node runs one suspect at a time, so that the jobs which had only shared those no
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ringcast.errors import NOT_SENT, Unreachable
@@ -47,6 +47,9 @@ FAILED_NODES_KEPT = 32
 RESTS = (1.0, 4.0, 15.0, 60.0)
 """The seconds after a node's second, third, fourth and further failure in a row."""
 
+LONGEST_REST = 3600.0
+"""Seconds up to which the last of those lasts, until a job ends well elsewhere. Long jobs would mostly fail without."""
+
 ROUNDING = 1e-5
 """Seconds by which a job that was granted in the same write as a failure may seem to have begun before it."""
 
@@ -78,11 +81,13 @@ class NodeRests:
 
     def __init__(self) -> None:
         self._streaks: dict[str, _Streak] = {}
+        self._succeeded_at = -math.inf
 
     def count(self, node: str, began: float, now: float, *, has_failed: bool) -> None:
         """Record how an attempt has ended. Those that fail side by side count once, as a burst of bad jobs does."""
         streak = self._streaks.get(node, _NO_STREAK)
         if not has_failed:
+            self._succeeded_at = now
             self.forget(node)
         elif began >= streak.at - ROUNDING:
             self._streaks[node] = _Streak(streak.length + 1, now)
@@ -91,16 +96,22 @@ class NodeRests:
         """Treat a node as healthy."""
         self._streaks.pop(node, None)
 
-    def allowed(self, node: str, hosts: Sequence[str], now: float) -> float:
-        """Return how many jobs a node may hold now."""
+    def allowed(self, node: str, hosts: Sequence[str], holders: Mapping[str, JobHolder], now: float) -> float:
+        """Return how many jobs a node may hold now. `holders` has the jobs that each node is running."""
         streak = self._streaks.get(node, _NO_STREAK)
         if not streak.is_failing or all(self._streaks.get(host, _NO_STREAK).is_failing for host in hosts):
             return math.inf
+        awaits_success = streak.length > len(RESTS) and self._succeeded_at < streak.at
+        if awaits_success and any(holder.jobs for other, holder in holders.items() if other != node):
+            return int(now >= streak.at + LONGEST_REST)
         return int(now >= streak.rest_ends)
 
     def ends(self) -> Iterator[float]:
-        """Yield the end of each node's latest rest."""
-        return (streak.rest_ends for streak in self._streaks.values() if streak.is_failing)
+        """Yield the times at which each node's latest rest may end."""
+        for streak in self._streaks.values():
+            if streak.is_failing:
+                yield streak.rest_ends
+                yield streak.at + LONGEST_REST
 
 
 class JobHolders:
@@ -350,7 +361,7 @@ class JobHolders:
 
     def _allowance(self, node: str) -> float:
         """Return how many further jobs a node may get, in view of its failures."""
-        allowed = self._rests.allowed(node, self._jobs.function.hosts, self._jobs.now)
+        allowed = self._rests.allowed(node, self._jobs.function.hosts, self._head.holders, self._jobs.now)
         holder = self._head.holders.get(node)
         return max(allowed - (0 if holder is None else len(holder.jobs)), 0)
 

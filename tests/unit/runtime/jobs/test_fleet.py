@@ -325,6 +325,19 @@ async def test_a_worker_that_keeps_failing_takes_one_job_after_each_rest_until_o
 
 
 @simulated
+async def test_a_broken_worker_fails_at_most_one_further_job_for_each_long_one_that_succeeds() -> None:
+    async with two_workers(busy_for=100) as workers:
+        full_disks.add(workers.free)
+        runs = [await workers.c.enqueue(export, 150) for _ in range(20)]
+        await asyncio.sleep(140)
+        assert Counter([await run.status() for run in runs])["failed"] == 5
+
+        await asyncio.sleep(140)
+        statuses = Counter([await run.status() for run in runs])
+        assert (statuses["done"], statuses["failed"]) == (1, 6)
+
+
+@simulated
 async def test_a_function_that_fails_everywhere_is_not_slowed() -> None:
     async with two_workers(busy_for=0) as workers:
         full_disks.update(workers.c.nodes)
