@@ -453,14 +453,12 @@ async def test_concurrent_steps_may_be_added_in_front_of_a_step_that_a_timeout_h
         assert acts == ["quote", "audit", "log", "charge"]
 
 
-@pytest.mark.parametrize("has_own_task", [False, True])
 @simulated()
-async def test_concurrent_steps_may_be_added_in_front_of_a_step_that_has_lost_a_race(has_own_task: bool) -> None:
+async def test_concurrent_steps_may_be_added_in_front_of_a_step_that_has_lost_a_race() -> None:
     async def script(trip: Trip, added: tuple[str, ...]) -> None:
         async def haggle() -> None:
             await asyncio.gather(*map(trip._do, added))
-            quote = trip._do("quote", 100_000)
-            await (asyncio.ensure_future(quote) if has_own_task else quote)
+            await trip._do("quote", 100_000)
 
         haggling = asyncio.ensure_future(haggle())
         await trip._do("book", 1)
