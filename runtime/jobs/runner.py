@@ -367,7 +367,8 @@ class JobRunner:
     def _take_place(self, function: HostedFunction) -> PlaceInLine:
         if self._places and function.device == self.function.device:
             return self._places.popleft()
-        return self.host.workers.job_workers.join_line(function.job.name, function.device)
+        place: PlaceInLine = self.host.workers.job_workers.join_line(function.job.name, function.device)
+        return place
 
     def _at_most_until_end(self, attempt: JobAttempt, seconds: float, callback: Callable[[JobAttempt], None]) -> None:
         """Call a function with an attempt after so many seconds, unless that has ended."""
